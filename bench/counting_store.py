@@ -12,10 +12,10 @@ from urllib.parse import parse_qs, unquote
 from threefold.cli.main import run
 from threefold.storage.server.app import App
 from threefold.storage.server.engine import Engine
-from threefold.storage.server.http import Request
+from threefold.storage.server.http import IncomingRequest
 
 
-def _describe(request: Request) -> str:
+def _describe(request: IncomingRequest) -> str:
     query, key = parse_qs(request.query), unquote(request.path).lstrip("/").partition("/")[2]
     if "list-type" in query:
         return f"list {query.get('prefix', [''])[0]}"

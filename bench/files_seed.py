@@ -20,7 +20,7 @@ from threefold.protect.files.sources.source import Stat
 from threefold.settings.components import open_parts
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import Entry
+from threefold.storage.files.objects import JournalEntry
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, Version, encode, microseconds
@@ -44,7 +44,7 @@ async def _store_folder(rig: Rig, folder: Folder) -> None:
     async with open_parts(rig.home.settings) as parts:
         stores = SetStores(parts.stores, parts.keyring, parts.clock, SET)
         with closing(Catalogue(stores, chunks=False)) as catalogue:
-            writer = await begin_run(catalogue, lambda *_: Entry())
+            writer = await begin_run(catalogue, lambda *_: JournalEntry())
             (root,) = catalogue.versions(b"")
         seed = _Seed(folder, stores, writer, root)
         paths = ((path, stat) for path, stat in folder.walk(b"") if isinstance(stat, Stat))
@@ -71,7 +71,7 @@ class _Seed:
         for path, stat in paths:
             chunks = await self._pack(path, packer) if stat.kind is Kind.FILE else b""
             records.append(encode(Version(path, *self._owner, chunks, *stat, *self._origin)))
-        entry, own_pack = await packer.entry(Entry(b"".join(records)))
+        entry, own_pack = await packer.entry(JournalEntry(b"".join(records)))
         await uploads.settle()
         await self._writer.wait_for_room()
         self._writer.append(entry, own_pack, packer)

@@ -10,17 +10,17 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from threefold.cli.main import run
-from threefold.storage.server.catalog import Catalog
+from threefold.storage.server.catalog import ObjectIndex
 from threefold.storage.stores.sftp.store import SftpStore
 from threefold.storage.stores.store import CreateResult
 
 # As for our own storage server, for S3, and for Google or Azure. With "sftp", two stores are OpenSSH servers.
 TRANSPORTS: Final = ("frames", "s3", "obstore", "sftp")
 _CREATE: Final = SftpStore.create
-_PUT: Final = Catalog.put
+_PUT: Final = ObjectIndex.put
 
 
-def _put(catalog: Catalog, bucket: str, key: str, entry: Any) -> Any:
+def _put(catalog: ObjectIndex, bucket: str, key: str, entry: Any) -> Any:
     print("accepted", entry.size, key, flush=True)
     return _PUT(catalog, bucket, key, entry)
 
@@ -35,7 +35,7 @@ async def _create(store: SftpStore, key: str, body: bytes) -> Any:
 if __name__ == "__main__":
     transport = sys.argv.pop(1)
     if sys.argv[1] == "storage":
-        patch.object(Catalog, "put", _put).start()
+        patch.object(ObjectIndex, "put", _put).start()
         if transport != "frames":
             patch("threefold.kernel.protocols.frames.PROTOCOL", "none").start()
     elif transport == "obstore":

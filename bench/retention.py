@@ -16,7 +16,7 @@ from tests.support.storage.pruning import DAY, prune
 from tests.support.storage.stored_data import SEGMENT, T0, EpochWriter, create_stored_data, keys_of
 
 from threefold.kernel.lsn import Lsn
-from threefold.settings.sections.snapshot import Retention
+from threefold.settings.sections.snapshot import RetentionSection
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.prune.reachability import FORK_BYTES
@@ -52,7 +52,7 @@ def main() -> None:
     parser.add_argument("--segments", type=int, default=16, help="WAL of a day, in segments that stand for 16 MiB")
     parser.add_argument("--keep-log", action="store_true", help="set log_between_copies = true; this takes much longer")
     options = parser.parse_args()
-    rules = Retention()
+    rules = RetentionSection()
     policy = RetentionPolicy(rules.pitr, rules.daily, rules.weekly, rules.monthly, rules.grace)
     found = asyncio.run(play(replace(policy, log_between_copies=options.keep_log), options.days, options.segments))
     print(json.dumps(found, indent=1))

@@ -19,7 +19,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.protocols import frames
 from threefold.protect.leader.spool_manager import SpoolFile
 from threefold.storage.quorum.degraded import Declaration
-from threefold.storage.quorum.objects import Codec, Frame, Header, ObjectKind
+from threefold.storage.quorum.objects import Codec, CompressedWal, Header, ObjectKind
 from threefold.storage.server import frame_stream as server
 from threefold.storage.stores import frame_stream as client
 from threefold.storage.stores.store import CreateResult
@@ -50,7 +50,7 @@ def test_the_server_creates_only_the_objects_before_the_damage(seed: int) -> Non
     for _ in range(5):
         created: list[tuple[str, bytes]] = []
         engine, transport = Mock(append_new=lambda _, key, body, __, to=created: not to.append((key, body))), Mock()
-        stream = server.FrameStream(engine, transport, "bucket", SESSION, 2**16)
+        stream = server.FrameReceiver(engine, transport, "bucket", SESSION, 2**16)
         outcome(_receive, stream.received, transport, _pieces(damaged(sent, pick), pick))
         assert created == objects[: len(created)]
 
@@ -108,7 +108,7 @@ def test_an_object_of_the_log_opens_whole_or_is_damaged(seed: int) -> None:
         assert found in (Damaged, UnknownMasterKey) or found.payload == wal
         # Damage before the encryption is authenticated, and reaches the decompression.
         found = outcome(
-            codec.open, codec.encode_parts(header, [Frame(damaged(codec.compress(wal[:9]), pick)), wal[9:]])
+            codec.open, codec.encode_parts(header, [CompressedWal(damaged(codec.compress(wal[:9]), pick)), wal[9:]])
         )
         assert found is Damaged or len(found.payload) == len(wal)
 

@@ -23,7 +23,7 @@ from tests.support.ports import free_port
 from tests.support.service.command import write_certificate
 from tests.support.waiting import HANG_S
 from threefold.kernel.network import http_client
-from threefold.kernel.network.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
+from threefold.kernel.network.http_client import HttpRequest, NoAnswer, NotSent, RequestFault, ResponseReading, send
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
 SECRET = "s3cret"
@@ -70,7 +70,7 @@ async def test_a_request_arrives_as_it_was_signed_and_is_not_logged(caplog: pyte
     body = bytes(range(256)) * 3000
     async with server(OK) as target:
         url = target.url.replace("//", "//ann:p%40ss@") + f"/a/../{SECRET}%2F/ä?retention=&x=%7e#fragment"
-        response = await send(Request("PUT", url, {"host": "name:443"}, body, max_bytes=10), HANG_S)
+        response = await send(HttpRequest("PUT", url, {"host": "name:443"}, body, max_bytes=10), HANG_S)
     assert (response.status, response.body, response.headers["content-length"]) == (200, b"ok", "2")
     line, *headers = target.heads[0].splitlines()
     assert line == f"PUT /a/../{SECRET}%2F/%C3%A4?retention=&x=%7e HTTP/1.1"
@@ -82,24 +82,24 @@ async def test_a_request_arrives_as_it_was_signed_and_is_not_logged(caplog: pyte
 
 async def test_a_redirect_is_not_followed() -> None:
     async with server(OK) as other, server(f"HTTP/1.1 307 \r\nLocation: {other.url}\r\n\r\n".encode()) as target:
-        assert (await send(Request("POST", target.url, body=b"{}"), HANG_S)).status == 307
+        assert (await send(HttpRequest("POST", target.url, body=b"{}"), HANG_S)).status == 307
     assert not other.heads
 
 
 @pytest.mark.parametrize(
     ("answer", "fault"),
     [
-        (b"", Fault.CLOSED),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", Fault.CLOSED),
-        (f"no page {SECRET}\r\n\r\n".encode(), Fault.NOT_HTTP),
-        (b"HTTP/1.1 200 OK\r\nX: " + b"y" * 200_000, Fault.TOO_LONG),
+        (b"", RequestFault.CLOSED),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\ncut", RequestFault.CLOSED),
+        (f"no page {SECRET}\r\n\r\n".encode(), RequestFault.NOT_HTTP),
+        (b"HTTP/1.1 200 OK\r\nX: " + b"y" * 200_000, RequestFault.TOO_LONG),
     ],
     ids=["nothing", "cut", "not HTTP", "long header"],
 )
-async def test_a_request_without_a_response_is_unknown_and_not_repeated(answer: bytes, fault: Fault) -> None:
+async def test_a_request_without_a_response_is_unknown_and_not_repeated(answer: bytes, fault: RequestFault) -> None:
     async with server(answer) as target:
         with pytest.raises(NoAnswer) as raised:
-            await send(Request("GET", f"{target.url}/{SECRET}", reading=Reading.TO_END), HANG_S)
+            await send(HttpRequest("GET", f"{target.url}/{SECRET}", reading=ResponseReading.TO_END), HANG_S)
     assert (raised.value.message, raised.value.fault, len(target.heads)) == (fault, fault, 1)
 
 
@@ -115,21 +115,21 @@ async def test_a_request_without_a_response_is_unknown_and_not_repeated(answer: 
 async def test_a_request_that_was_not_sent_names_no_secret(url: str, token: str, message: str) -> None:
     async with server(OK) as target:
         with pytest.raises(NotSent) as raised:
-            await send(Request("GET", url.format(closed=free_port(), target=target.url), {"Token": token}), HANG_S)
+            await send(HttpRequest("GET", url.format(closed=free_port(), target=target.url), {"Token": token}), HANG_S)
     assert (raised.value.message, raised.value.__suppress_context__, target.heads) == (message, True, [])
 
 
-@pytest.mark.parametrize(("reading", "body"), [(Reading.TO_LIMIT, b"xxx"), (Reading.EXCERPT, b"")])
-async def test_the_rest_of_a_body_is_not_awaited(reading: Reading, body: bytes) -> None:
+@pytest.mark.parametrize(("reading", "body"), [(ResponseReading.TO_LIMIT, b"xxx"), (ResponseReading.EXCERPT, b"")])
+async def test_the_rest_of_a_body_is_not_awaited(reading: ResponseReading, body: bytes) -> None:
     async with server(b"HTTP/1.1 410 Gone\r\nContent-Length: 999999\r\n\r\n" + body * 9, hang=True) as target:
-        response = await send(Request("GET", target.url, max_bytes=3, reading=reading), 10 * HANG_S)
+        response = await send(HttpRequest("GET", target.url, max_bytes=3, reading=reading), 10 * HANG_S)
     assert (response.status, response.body) == (410, body)
 
 
 async def test_a_body_is_not_decompressed() -> None:
     packed = gzip.compress(bytes(1 << 20))
     async with server(b"HTTP/1.1 200 OK\r\nContent-Encoding: gzip\r\n\r\n" + packed) as target:
-        assert (await send(Request("GET", target.url, max_bytes=2 << 20), HANG_S)).body == packed
+        assert (await send(HttpRequest("GET", target.url, max_bytes=2 << 20), HANG_S)).body == packed
 
 
 async def test_a_refusal_before_the_end_of_a_large_body_is_read() -> None:
@@ -140,13 +140,13 @@ async def test_a_refusal_before_the_end_of_a_large_body_is_read() -> None:
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         threading.Thread(target=refuse, args=(listening,), daemon=True).start()
-        request = Request("PUT", f"http://127.0.0.1:{listening.getsockname()[1]}/", body=bytes(32 << 20))
+        request = HttpRequest("PUT", f"http://127.0.0.1:{listening.getsockname()[1]}/", body=bytes(32 << 20))
         assert (await send(request, HANG_S)).status == 412
 
 
 async def test_a_cancelled_request_closes_its_connection() -> None:
     async with server(b"", hang=True) as target:
-        sending = asyncio.create_task(send(Request("GET", target.url), 10 * HANG_S))
+        sending = asyncio.create_task(send(HttpRequest("GET", target.url), 10 * HANG_S))
         await target.asked.wait()
         sending.cancel()
         await target.left.wait()
@@ -157,7 +157,7 @@ async def test_nothing_is_sent_after_the_time_limit(monkeypatch: pytest.MonkeyPa
     async with server(OK) as target:
         monkeypatch.setattr(socket, "getaddrinfo", lambda *query: answered.wait() and look_up(*query))
         with pytest.raises(NoAnswer, match=r"no answer within 0\.2 s"):
-            await send(Request("POST", target.url, body=b"{}"), 0.2)
+            await send(HttpRequest("POST", target.url, body=b"{}"), 0.2)
         answered.set()
         await target.left.wait()
     assert not target.heads
@@ -180,12 +180,12 @@ async def test_the_environment_applies_only_on_request(monkeypatch: pytest.Monke
     monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
     async with server(OK) as target, server(OK) as proxy:
         monkeypatch.setenv("ALL_PROXY", proxy.url)
-        await send(Request("GET", target.url, proxy=True), HANG_S)
+        await send(HttpRequest("GET", target.url, proxy=True), HANG_S)
         monkeypatch.setenv("HTTP_PROXY", proxy.url.replace("http://", "bob:word@"))
-        await send(Request("GET", target.url), HANG_S)
-        await send(Request("GET", f"{target.url}/hook", proxy=True), HANG_S)
+        await send(HttpRequest("GET", target.url), HANG_S)
+        await send(HttpRequest("GET", f"{target.url}/hook", proxy=True), HANG_S)
         monkeypatch.setenv("NO_PROXY", "127.0.0.1")
-        await send(Request("GET", target.url, proxy=True), HANG_S)
+        await send(HttpRequest("GET", target.url, proxy=True), HANG_S)
     assert ["Authorization" in head for head in target.heads] == [False] * 3
     (head,) = proxy.heads
     assert head.startswith(f"GET {target.url}/hook HTTP/1.1")
@@ -196,7 +196,7 @@ async def test_a_proxy_learns_only_the_host_of_a_secure_request(monkeypatch: pyt
     async with server(b"HTTP/1.1 403 Forbidden\r\n\r\n") as proxy:
         monkeypatch.setenv("HTTPS_PROXY", proxy.url)
         with pytest.raises(NotSent, match="the proxy refuses"):
-            await send(Request("POST", f"https://hook.invalid/{SECRET}", proxy=True), HANG_S)
+            await send(HttpRequest("POST", f"https://hook.invalid/{SECRET}", proxy=True), HANG_S)
     assert proxy.heads[0].startswith("CONNECT hook.invalid:443 ")
     assert SECRET not in proxy.heads[0]
 
@@ -207,17 +207,17 @@ async def test_the_systems_authorities_are_trusted(monkeypatch: pytest.MonkeyPat
     tls.load_cert_chain(tmp_path / "s1.pem", tmp_path / "s1.key")
     async with server(OK, tls=tls) as target:
         with pytest.raises(NotSent) as raised:
-            await send(Request("GET", target.url), HANG_S)
+            await send(HttpRequest("GET", target.url), HANG_S)
         assert isinstance(raised.value.cause, ssl.SSLCertVerificationError)
         monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "s1.pem"))
-        assert (await send(Request("GET", target.url), HANG_S)).accepted
+        assert (await send(HttpRequest("GET", target.url), HANG_S)).accepted
         with pytest.raises(NotSent, match="mismatch"):
-            await send(Request("GET", target.url.replace("127.0.0.1", "hook.invalid"), address="127.0.0.1"), HANG_S)
+            await send(HttpRequest("GET", target.url.replace("127.0.0.1", "hook.invalid"), address="127.0.0.1"), HANG_S)
     assert len(target.heads) == 1
 
 
 async def test_a_failed_import_of_the_client_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
-    request = Request("GET", f"http://127.0.0.1:{free_port()}/")
+    request = HttpRequest("GET", f"http://127.0.0.1:{free_port()}/")
     http_client._load.cache_clear()
     with monkeypatch.context() as patch:
         patch.setitem(sys.modules, "httpcore", None)

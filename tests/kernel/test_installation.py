@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 from threefold.kernel import installation
-from threefold.kernel.installation import Kind, installation_kind, lasting_path, lasting_python
+from threefold.kernel.installation import InstallationKind, installation_kind, lasting_path, lasting_python
 
 
 def _run_from(folder: Path, monkeypatch) -> None:
@@ -17,17 +17,17 @@ def _run_from(folder: Path, monkeypatch) -> None:
 
 
 def test_a_virtual_environment_keeps_its_python() -> None:
-    assert installation_kind() is Kind.PIP
+    assert installation_kind() is InstallationKind.PIP
     assert lasting_python() == Path(sys.executable)
 
 
 def test_an_installed_package_names_its_link(tmp_path: Path, monkeypatch) -> None:
     _run_from(tmp_path / "versions/1", monkeypatch)
-    assert installation_kind() is Kind.ARCHIVE
+    assert installation_kind() is InstallationKind.ARCHIVE
     assert lasting_python() == tmp_path / "current/bin/python"
     assert lasting_path(Path("/usr/bin/postgres")) == Path("/usr/bin/postgres")
     monkeypatch.setattr(installation, "DEBIAN_HOME", tmp_path)
-    assert installation_kind() is Kind.DEBIAN
+    assert installation_kind() is InstallationKind.DEBIAN
 
 
 def test_an_unpacked_archive_names_its_own_folder(tmp_path: Path, monkeypatch) -> None:

@@ -16,7 +16,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols.mail_login import rejection, with_hint
-from threefold.kernel.protocols.oauth import Credentials, Tokens
+from threefold.kernel.protocols.oauth import OAuthCredentials, Tokens
 
 
 class SetClock(SystemClock):
@@ -33,8 +33,8 @@ def server():
 
 
 def tokens_of(server, more=None, clock=None) -> Tokens:
-    def credentials() -> Credentials:
-        return Credentials(server.url, "app", client_secret=CLIENT_SECRET, **more or {})
+    def credentials() -> OAuthCredentials:
+        return OAuthCredentials(server.url, "app", client_secret=CLIENT_SECRET, **more or {})
 
     return Tokens(credentials, USER, "alerts.oauth", clock or SystemClock())
 

@@ -13,7 +13,7 @@ from tests.support.waiting import HANG_S, until
 from threefold.features.undo.undo_session import LiveDatabase
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.postgres import hosts
-from threefold.postgres.host_choice import Host, HostState, Role, SeveralWritable, choose, choose_sole, conflict
+from threefold.postgres.host_choice import Host, HostRole, HostState, SeveralWritable, choose, choose_sole, conflict
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 
@@ -53,12 +53,14 @@ def test_split_refuses_lists_that_do_not_match(dsn: str) -> None:
         hosts.split(dsn)
 
 
-def _state(name: str, timeline: int, system: int = 7, role: Role = Role.WRITABLE, started: str = "") -> HostState:
+def _state(
+    name: str, timeline: int, system: int = 7, role: HostRole = HostRole.WRITABLE, started: str = ""
+) -> HostState:
     return HostState(Host(name, ""), role, system, timeline, started)
 
 
 def test_choice_takes_the_newest_timeline_of_the_cluster() -> None:
-    states = [_state("a", 1), _state("b", 3, role=Role.REPLICA), _state("c", 2), _state("other", 9, system=8)]
+    states = [_state("a", 1), _state("b", 3, role=HostRole.REPLICA), _state("c", 2), _state("other", 9, system=8)]
     assert choose(states).host.name == "c"
     assert choose(states, 8).host.name == "other"
     with pytest.raises(SeveralWritable, match=r"c \(timeline 2\) and a \(timeline 1\)"):
@@ -67,10 +69,10 @@ def test_choice_takes_the_newest_timeline_of_the_cluster() -> None:
 
 def test_a_former_primary_is_chosen_only_if_its_successor_cannot_return() -> None:
     former = _state("a", 1)
-    for other in (_state("b", 0, 0, Role.UNKNOWN), _state("b", 2, role=Role.REPLICA)):
+    for other in (_state("b", 0, 0, HostRole.UNKNOWN), _state("b", 2, role=HostRole.REPLICA)):
         with pytest.raises(Unavailable, match="only a accepts writes, a former primary"):
             choose([former, other], 7, 2)
-    assert choose([former, _state("b", 1, role=Role.REPLICA)], 7, 2) == former
+    assert choose([former, _state("b", 1, role=HostRole.REPLICA)], 7, 2) == former
 
 
 def test_two_addresses_of_one_server_are_no_conflict() -> None:
@@ -79,11 +81,11 @@ def test_two_addresses_of_one_server_are_no_conflict() -> None:
 
 
 def test_a_rejected_login_is_final_only_if_every_host_rejects_it() -> None:
-    rejects = HostState(Host("a", ""), Role.UNKNOWN, error=BadInput("wrong password"))
+    rejects = HostState(Host("a", ""), HostRole.UNKNOWN, error=BadInput("wrong password"))
     with pytest.raises(BadInput):
         choose([rejects, rejects])
     with pytest.raises(Unavailable, match="a: wrong password; b: a replica"):
-        choose([rejects, _state("b", 1, role=Role.REPLICA)])
+        choose([rejects, _state("b", 1, role=HostRole.REPLICA)])
 
 
 async def test_one_host_is_not_asked() -> None:
@@ -98,7 +100,7 @@ async def test_connections_follow_a_promotion_while_the_first_host_hangs_and_aft
         (tmp_path / "pass").chmod(0o600)
         dsn = make_conninfo(two.dsn(password=None), passfile=str(tmp_path / "pass"), connect_timeout=int(2 * HANG_S))
         first, second = await hosts.survey(dsn, timeout_s=HANG_S)
-        assert (first.role, second.role, second.timeline) == (Role.WRITABLE, Role.REPLICA, 1)
+        assert (first.role, second.role, second.timeline) == (HostRole.WRITABLE, HostRole.REPLICA, 1)
         assert await _port(make_conninfo(dsn, port=f"{new},{old}")) == old
         successor = asyncio.create_task(hosts.wait_for_successor(dsn, first.system_id, 1))
         asked = "SELECT FROM pg_stat_activity WHERE application_name = 'threefold hosts' AND state = 'idle'"
@@ -122,7 +124,7 @@ async def test_connections_follow_a_promotion_while_the_first_host_hangs_and_aft
         # A replication connection names no database, so it works where a session is refused.
         no_sessions = make_conninfo(dsn, options="-c session_preload_libraries=absent")  # a WAL sender ignores it
         refused = await hosts.survey(no_sessions, timeout_s=HANG_S)
-        assert [(each.role, each.timeline) for each in refused] == [(Role.WRITABLE, 1), (Role.WRITABLE, 2)]
+        assert [(each.role, each.timeline) for each in refused] == [(HostRole.WRITABLE, 1), (HostRole.WRITABLE, 2)]
 
 
 async def _port(dsn: str) -> int:

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from threefold.kernel.errors import BadInput
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.recover.machine.first_checks import check_addresses
 
-USER = Account("postgres", 1000, 1000)
+USER = ServerAccount("postgres", 1000, 1000)
 
 
 def settings(port: int, listen: str = "127.0.0.1", sockets: str = "") -> dict[str, str]:

@@ -18,7 +18,7 @@ from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.cli.recover.files import FilesOutcome, continuing_command
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.recover.remaining_files import Continuation, check_continuation, reuse_hint
+from threefold.cli.recover.remaining_files import RepeatedRecovery, check_continuation, reuse_hint
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.eject.export_instructions import _files_section
@@ -321,8 +321,8 @@ async def test_a_repeated_run_reports_newer_versions_and_keeps_changes(written, 
     found = (await _recover(written, tmp_path))["docs"]
     assert found_in(docs) == {b"": FOLDER, b"a": b"edited"}
     assert found.superseded == (stored == b"newer")
-    assert bool(Continuation(reuse_hint="--reuse").advice_to_replace([found])) == found.superseded
-    assert not Continuation().advice_to_replace([found])
+    assert bool(RepeatedRecovery(reuse_hint="--reuse").advice_to_replace([found])) == found.superseded
+    assert not RepeatedRecovery().advice_to_replace([found])
 
 
 @pytest.mark.parametrize(("part", "timeline", "expected"), [(0, 3, False), (1, 1, False), (1, 2, False), (2, 1, True)])

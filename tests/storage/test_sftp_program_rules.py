@@ -18,7 +18,7 @@ from tests.support.storage.sftp_program import Client, served_store
 from tests.support.waiting import HANG_S
 from threefold.storage import sftp_program
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.packets import Kind, Reply, Request, Status, _strings
+from threefold.storage.stores.sftp.packets import PacketType, SftpReply, SftpRequest, Status, _strings
 
 STORE = "dr/probe"  # a system may have this name
 OBJECTS = ["format", "log/1", "log/2", "files/probe/1", "files/beacons/1", "new/1"]
@@ -76,7 +76,7 @@ class Model:
         assert (self.root / STORE / ".threefold/marker").is_file()
 
 
-def _request(dice: random.Random, handles: list[bytes]) -> Request:
+def _request(dice: random.Random, handles: list[bytes]) -> SftpRequest:
     path, other = dice.choices(PATHS, k=2)
     temporary = dice.choice(TEMPORARY)
     key = dice.choice(OBJECTS)
@@ -93,13 +93,13 @@ def _request(dice: random.Random, handles: list[bytes]) -> Request:
             packets.create(dice.choice(FOLDERS), path, body),
             *map(packets.remove, (temporary, path, f"{STORE}/{key}")),
             packets.open_new(path),
-            Request(Kind.OPEN, _strings(path) + struct.pack(">II", dice.randrange(64), 0)),
+            SftpRequest(PacketType.OPEN, _strings(path) + struct.pack(">II", dice.randrange(64), 0)),
             packets.mkdir(path),
             packets.rmdir(path),
             packets.close(handle),
-            Request(9, _strings(path) + times),
-            Request(10, _strings(handle) + times),
-            Request(dice.choice([18, 20]), _strings(path, other)),  # rename, symlink
+            SftpRequest(9, _strings(path) + times),
+            SftpRequest(10, _strings(handle) + times),
+            SftpRequest(dice.choice([18, 20]), _strings(path, other)),  # rename, symlink
             packets.opendir(path),
             packets.readdir(handle),
             packets.read(handle, 0, 10),
@@ -122,7 +122,7 @@ def test_no_requests_of_two_sessions_change_or_lose_an_object(seed: int, root: P
             client = dice.choice([one, other])
             request = _request(dice, handles[client])
             reply = client.ask(request)
-            if reply.ok and (request.kind == Kind.OPEN or request.success == Kind.HANDLE):
+            if reply.ok and (request.kind == PacketType.OPEN or request.success == PacketType.HANDLE):
                 handles[client].append(reply.value())
             model.look()
             if step % 100 == 99:
@@ -143,7 +143,7 @@ def test_a_mutated_request_gets_one_reply_and_harms_nothing(seed: int, root: Pat
                 at = dice.randrange(len(fields) + 1)
                 fields[at : at + dice.choice([0, 1, 1, 4, 99])] = dice.choice([b"", b"\0", b"/", dice.randbytes(1)])
             kind = dice.choice([request.kind] * 9 + [dice.randrange(2, 256)])
-            reply = client.ask(Request(kind, bytes(fields)))
+            reply = client.ask(SftpRequest(kind, bytes(fields)))
             assert reply.ok or reply.message() != "internal error"
             results.add(reply.status)
             model.look()
@@ -258,7 +258,7 @@ def test_the_process_has_a_limit_for_its_memory_and_ends_at_a_packet_that_is_too
             process.stdin.write(packets.create(STORE, "probe/1", bytes(250_000)).encode(number))
         process.stdin.flush()
         replies = [process.stdout.read(int.from_bytes(process.stdout.read(4))) for _ in range(300)]
-        assert sorted(Reply(each[0], each[5:]).value() for each in replies) == [b"created"] + [b"exists"] * 299
+        assert sorted(SftpReply(each[0], each[5:]).value() for each in replies) == [b"created"] + [b"exists"] * 299
         running = psutil.Process(process.pid)
         assert running.memory_info().rss < 60 << 20
         assert running.rlimit(psutil.RLIMIT_DATA) == (256 << 20, 256 << 20)

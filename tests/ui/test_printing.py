@@ -9,7 +9,15 @@ import pytest
 from pypdf import PdfReader
 
 from threefold.ui.printing import typesetter as bidi
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import (
+    Block,
+    Document,
+    DocumentSection,
+    DocumentTable,
+    FactList,
+    Paragraph,
+    Subheading,
+)
 from threefold.ui.printing.html import to_html
 from threefold.ui.printing.pdf import BOTTOM, MARGIN, PAGE_HEIGHT, WIDTH, lay_out, to_pdf
 from threefold.ui.printing.typesetter import Fonts, Typesetter, system_fonts
@@ -19,7 +27,7 @@ needs_dejavu = pytest.mark.skipif(not system_fonts().glyph("ب", False), reason=
 
 
 def _document(*blocks: Block) -> Document:
-    return Document("Title", "Subtitle", (Section("Section", blocks),), "The footer")
+    return Document("Title", "Subtitle", (DocumentSection("Section", blocks),), "The footer")
 
 
 def _pages(document: Document, fonts: Fonts | None = None) -> list[str]:
@@ -27,7 +35,7 @@ def _pages(document: Document, fonts: Fonts | None = None) -> list[str]:
 
 
 def test_a_long_table_repeats_its_header_and_pages_are_numbered() -> None:
-    pages = _pages(_document(Table(("Name", "Role"), tuple((f"person{n}", "clerk") for n in range(600)))))
+    pages = _pages(_document(DocumentTable(("Name", "Role"), tuple((f"person{n}", "clerk") for n in range(600)))))
     assert len(pages) > 10
     for number, page in enumerate(pages, 1):
         assert all(each in page for each in ("Name Role", "The footer", f"Page {number} of {len(pages)}"))
@@ -36,8 +44,10 @@ def test_a_long_table_repeats_its_header_and_pages_are_numbered() -> None:
 
 @pytest.mark.parametrize("text", ["q" * 20_000, "qq " * 10_000, "qqqq\n" * 300], ids=["word", "words", "lines"])
 def test_text_longer_than_a_page_is_complete_and_stays_inside_the_margins(text: str) -> None:
-    table = Table(("A", "B", "C"), (("a", text, "c"), ("short",), ("a", "b", "c", "extra")))
-    document = _document(Paragraph(text), Facts((("Label", text),)), table, Table((text, "B"), (("a", "b"),)))
+    table = DocumentTable(("A", "B", "C"), (("a", text, "c"), ("short",), ("a", "b", "c", "extra")))
+    document = _document(
+        Paragraph(text), FactList((("Label", text),)), table, DocumentTable((text, "B"), (("a", "b"),))
+    )
     assert "".join(_pages(document)).count("q") == 4 * text.count("q")
     typesetter = Typesetter(system_fonts())
     for page in lay_out(document, typesetter):
@@ -48,13 +58,13 @@ def test_text_longer_than_a_page_is_complete_and_stays_inside_the_margins(text: 
 
 
 @pytest.mark.parametrize(
-    "block", [Paragraph("text"), Facts((("Label", "high\n" * 12),)), Table(("A",), (("high\n" * 12,),))]
+    "block", [Paragraph("text"), FactList((("Label", "high\n" * 12),)), DocumentTable(("A",), (("high\n" * 12,),))]
 )
 def test_headings_stay_with_what_follows_them(block: Block) -> None:
     typesetter = Typesetter(system_fonts())
     for lines in range(30, 60):
-        appendix = Section("Heading", (Subheading("Heading"), Subheading("Heading"), block))
-        document = Document("Title", "", (Section("First", (Paragraph("x\n" * lines),)), appendix), "")
+        appendix = DocumentSection("Heading", (Subheading("Heading"), Subheading("Heading"), block))
+        document = Document("Title", "", (DocumentSection("First", (Paragraph("x\n" * lines),)), appendix), "")
         (page,) = (each for each in lay_out(document, typesetter) if each.bookmarks and "H" in each.bookmarks[-1][1])
         texts = ["".join(run for _, run in line.runs) for _, top, line in page.lines if top < BOTTOM]
         assert (texts.count("Heading"), texts[-1] != "Heading") == (3, True), lines
@@ -62,8 +72,15 @@ def test_headings_stay_with_what_follows_them(block: Block) -> None:
 
 
 def test_text_is_never_markup() -> None:
-    blocks = (Paragraph(MARKUP), Subheading(MARKUP), Facts(((MARKUP, MARKUP),)), Table((MARKUP,), ((MARKUP,),)))
-    document = Document(MARKUP, MARKUP, (Section(MARKUP, (*blocks, Table((), (), MARKUP))),) * 5, MARKUP)
+    blocks = (
+        Paragraph(MARKUP),
+        Subheading(MARKUP),
+        FactList(((MARKUP, MARKUP),)),
+        DocumentTable((MARKUP,), ((MARKUP,),)),
+    )
+    document = Document(
+        MARKUP, MARKUP, (DocumentSection(MARKUP, (*blocks, DocumentTable((), (), MARKUP))),) * 5, MARKUP
+    )
     assert MARKUP in _pages(document)[0]
     html = to_html(document)
     assert not re.search(r'<b>|<img|<font|src="', html)
@@ -71,7 +88,12 @@ def test_text_is_never_markup() -> None:
 
 def test_control_characters_and_empty_parts_are_printed() -> None:
     text = "a\x00b\ud800c\td\r\ne\u200df"
-    document = Document(text, "", (Section("", (Paragraph(""), Facts(()), Table((), ((),)))), Section(text, ())), text)
+    document = Document(
+        text,
+        "",
+        (DocumentSection("", (Paragraph(""), FactList(()), DocumentTable((), ((),)))), DocumentSection(text, ())),
+        text,
+    )
     assert to_pdf(document) == to_pdf(document)
     assert to_html(document).encode()
 

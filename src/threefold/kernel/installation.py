@@ -26,7 +26,7 @@ _DEBIAN_ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 _SYSTEM_COMMAND: Final = Path("/usr/bin/threefold")  # the sudo of Red Hat does not search /usr/local/bin
 
 
-class Kind(StrEnum):
+class InstallationKind(StrEnum):
     """The ways to install Threefold."""
 
     DEBIAN = "deb"
@@ -35,14 +35,14 @@ class Kind(StrEnum):
     PIP = "pip"
 
 
-def installation_kind() -> Kind:
+def installation_kind() -> InstallationKind:
     """Find out how the running Threefold was installed."""
     if in_image():
-        return Kind.IMAGE
+        return InstallationKind.IMAGE
     folder = package_folder()
     if folder is None:
-        return Kind.PIP
-    return Kind.DEBIAN if folder.is_relative_to(DEBIAN_HOME) else Kind.ARCHIVE
+        return InstallationKind.PIP
+    return InstallationKind.DEBIAN if folder.is_relative_to(DEBIAN_HOME) else InstallationKind.ARCHIVE
 
 
 def in_image() -> bool:
@@ -104,25 +104,25 @@ def debian_architecture() -> str:
     return _DEBIAN_ARCHITECTURES.get(machine, machine)
 
 
-def package_file(kind: Kind, version: str) -> str:
+def package_file(kind: InstallationKind, version: str) -> str:
     """Name the archive of a version, or for the other kinds its Debian package."""
-    if kind is Kind.ARCHIVE:
+    if kind is InstallationKind.ARCHIVE:
         return f"threefold-{version}-linux-{os.uname().machine}.tar.gz"
     return f"threefold_{version}_{debian_architecture()}.deb"
 
 
-def install_command(kind: Kind) -> str:
+def install_command(kind: InstallationKind) -> str:
     """Return what root types to install Threefold, in the folder with the `package_file` or, for pip, the source."""
-    if kind is Kind.DEBIAN:
+    if kind is InstallationKind.DEBIAN:
         return "apt-get install -y ./threefold_*.deb"
-    if kind is Kind.ARCHIVE:
+    if kind is InstallationKind.ARCHIVE:
         return "tar -xf threefold-*-linux-*.tar.gz && threefold-*/install"
     return "python3 -m venv /opt/threefold && /opt/threefold/bin/pip install . && PATH=/opt/threefold/bin:$PATH"
 
 
-def how_to_get(kind: Kind, version: str) -> str:
+def how_to_get(kind: InstallationKind, version: str) -> str:
     """Say in one or two sentences what a new machine needs for the `install_command`."""
-    if kind in {Kind.DEBIAN, Kind.ARCHIVE}:
+    if kind in {InstallationKind.DEBIAN, InstallationKind.ARCHIVE}:
         return (
             f"The file {package_file(kind, version)}, or a newer one. "
             "Keep a copy away from this site; `make package` builds it from Threefold's source."

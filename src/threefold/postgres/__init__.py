@@ -11,6 +11,6 @@ and server_errors.py converts PostgreSQL's errors to Threefold's. maintenance.py
 direct_query.py runs the queries that must not be cancelled in the server.
 
 Two modules build the SQL for a recovery on another machine. collations.py measures how a machine sorts text, and
-text_indexes.py finds and rebuilds the indexes that depend on that order. recover compares the measurements and
+collations.py finds and rebuilds the indexes that depend on that order. recover compares the measurements and
 decides.
 """

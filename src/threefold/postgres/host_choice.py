@@ -14,7 +14,7 @@ from enum import StrEnum
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 
 
-class Role(StrEnum):
+class HostRole(StrEnum):
     """What a host turned out to be: a server that accepts writes, a replica, or unknown for lack of an answer."""
 
     WRITABLE = "writable"
@@ -43,7 +43,7 @@ class HostState:
     """
 
     host: Host
-    role: Role
+    role: HostRole
     system_id: int = 0
     timeline: int = 0
     started: str = ""
@@ -76,7 +76,7 @@ def writable(states: Sequence[HostState], system_id: int | None = None) -> list[
     """
     servers: dict[object, HostState] = {}
     for each in states:
-        if each.role is Role.WRITABLE:
+        if each.role is HostRole.WRITABLE:
             servers.setdefault((each.system_id, each.timeline, each.started or each.host), each)
     clusters = [system_id, *(each.system_id for each in servers.values())]
     return sorted(servers.values(), key=lambda each: (clusters.index(each.system_id), -each.timeline))
@@ -94,7 +94,8 @@ def choose(states: Sequence[HostState], system_id: int | None = None, timeline: 
     if found := writable(states, system_id):
         best = found[0]
         may_return = any(
-            each.role is Role.UNKNOWN or (each.system_id == system_id and each.timeline >= timeline) for each in states
+            each.role is HostRole.UNKNOWN or (each.system_id == system_id and each.timeline >= timeline)
+            for each in states
         )
         if best.system_id == system_id and best.timeline < timeline and may_return:
             raise FormerPrimary(

@@ -29,7 +29,7 @@ from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.direct_query import result_of
 from threefold.postgres.dns import with_addresses
-from threefold.postgres.host_choice import Host, HostState, Role, Superseded, choose, choose_sole, writable
+from threefold.postgres.host_choice import Host, HostRole, HostState, Superseded, choose, choose_sole, writable
 
 _APPLICATION: Final = "threefold hosts"
 # After a promotion, the control file has the old timeline until the next checkpoint. The name of the WAL file is new.
@@ -78,7 +78,7 @@ class HostProbe:
         except ThreefoldError as failure:
             error = failure
         self.close()
-        return HostState(self._host, Role.UNKNOWN, error=error)
+        return HostState(self._host, HostRole.UNKNOWN, error=error)
 
     def close(self) -> None:
         """Close the session to the host, if one is open. The next question opens a new one."""
@@ -102,7 +102,7 @@ class HostProbe:
             raise server_errors.of_connection(error) from None
         if not maintenance.may_stay(self._host.dsn, self._connection, in_the_way=in_the_way == "t"):
             self.close()
-        role = Role.REPLICA if in_recovery == "t" else Role.WRITABLE
+        role = HostRole.REPLICA if in_recovery == "t" else HostRole.WRITABLE
         return HostState(self._host, role, int(system_id) % 2**64, int(timeline, 16), started)
 
     async def _ask_walsender(self) -> HostState:
@@ -114,7 +114,9 @@ class HostProbe:
             system_id, timeline, *_ = await _row(self._connection.pgconn, "IDENTIFY_SYSTEM")
         finally:
             self.close()
-        return HostState(self._host, Role.WRITABLE if standby == "off" else Role.REPLICA, int(system_id), int(timeline))
+        return HostState(
+            self._host, HostRole.WRITABLE if standby == "off" else HostRole.REPLICA, int(system_id), int(timeline)
+        )
 
     async def _conninfo(self, **more: str) -> str:
         """Return the host's connection string, with the additional connection parameters ``more``."""
@@ -310,7 +312,7 @@ class HostWatch:
     def states(self) -> list[HostState]:
         """Return the last answer of each host, with an unknown role for a host that has not answered yet."""
         silent = Unavailable("no answer yet")
-        return [self._answers.get(host) or HostState(host, Role.UNKNOWN, error=silent) for host in self._hosts]
+        return [self._answers.get(host) or HostState(host, HostRole.UNKNOWN, error=silent) for host in self._hosts]
 
     @property
     def complete(self) -> bool:

@@ -18,7 +18,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.output.progress import Progress
-from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.binaries import Binaries, ServerAccount, account
 from threefold.postgres.server.copied_sequences import MANUAL_REPAIR
 from threefold.postgres.server.process import Server
 from threefold.recover.folder.destination import Destination
@@ -55,7 +55,7 @@ class _Folder:
     replay: Replay
     indexes: IndexRebuild | None
     files: ServerFiles
-    owner: Account | None
+    owner: ServerAccount | None
     server: Server | None = None
     promoted: Promoted | None = None
 
@@ -250,7 +250,7 @@ def _result(work: Placement, done: _Folder, fetched: int, verdict: Verdict) -> R
     )
 
 
-def _later_user() -> Account | None:
+def _later_user() -> ServerAccount | None:
     """Return the account that should own the files of a recovery whose server is started later.
 
     Returns None for root on a machine where the choice would be ``nobody``, because other programs share that account.
@@ -281,7 +281,7 @@ async def _leave_to_user(work: Placement, placed: _Folder) -> None:
         )
 
 
-def _note_missing_access(destination: Destination, owner: Account | None, progress: Progress) -> None:
+def _note_missing_access(destination: Destination, owner: ServerAccount | None, progress: Progress) -> None:
     """Tell the user which commands give PostgreSQL's user access to the folders, if any is needed."""
     if owner is None:
         folders = shlex.join(map(str, destination.roots()))

@@ -38,7 +38,7 @@ from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.journal import Slot
+from threefold.storage.files.journal import JournalSlot
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import decode
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments
@@ -355,7 +355,7 @@ class _RecordingCatalogue(Catalogue):
         super().__init__(stores)
         self.slots: list[str] = []
 
-    def add(self, slot: Slot) -> None:
+    def add(self, slot: JournalSlot) -> None:
         """Apply an entry of the journal to the list of files, and remember its key."""
         super().add(slot)
         self.slots.append(object_keys.slot_key(self.stores.name, slot.run, slot.slot))

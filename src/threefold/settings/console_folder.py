@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel import local_files
-from threefold.settings.sections.web import Console
+from threefold.settings.sections.web import ConsoleSection
 
 STATE_DIR: Final = Path("/var/lib/threefold")
 
 
-def console_folder_of(section: Console, settings_folder: Path, config: Path | None) -> Path:
+def console_folder_of(section: ConsoleSection, settings_folder: Path, config: Path | None) -> Path:
     """Return the folder in which the console keeps its links, jobs and copies.
 
     ``config`` is the settings file of the console's one system, or None for all systems in ``settings_folder``.

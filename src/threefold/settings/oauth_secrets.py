@@ -6,12 +6,12 @@ from pathlib import Path
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.tls import client_context
-from threefold.kernel.protocols.oauth import Credentials
+from threefold.kernel.protocols.oauth import OAuthCredentials
 from threefold.settings.sections.mail_oauth import OAuth
 from threefold.settings.sections.sections import CrmSettings, Settings
 
 
-def credentials_of(settings: Settings | CrmSettings, oauth: OAuth, ca_file: Path | None) -> Credentials:
+def credentials_of(settings: Settings | CrmSettings, oauth: OAuth, ca_file: Path | None) -> OAuthCredentials:
     """Build the OAuth credentials for a mail login, and read their secrets. Raises BadInput or Refused."""
 
     def read(reference: str | None) -> str:
@@ -20,7 +20,7 @@ def credentials_of(settings: Settings | CrmSettings, oauth: OAuth, ca_file: Path
             raise BadInput(f"the secret {reference} is empty", hint="store the provider's value there")
         return secret
 
-    return Credentials(
+    return OAuthCredentials(
         oauth.token_url,
         oauth.client_id or "",
         oauth.scope or "",

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
-from threefold.settings.sections.desk import Desk
+from threefold.settings.sections.desk import DeskSection
 from threefold.settings.sections.web import WebServer
 from threefold.ui.web import server
 
@@ -27,7 +27,7 @@ def listener_of(section: WebServer, address: str, *, or_free_port: bool = False)
     return server.listen(address, or_free_port=or_free_port)
 
 
-def certificate_of(section: WebServer | Desk, folder: Path) -> tuple[Path, Path] | None:
+def certificate_of(section: WebServer | DeskSection, folder: Path) -> tuple[Path, Path] | None:
     """The certificate and its key; relative paths start at ``folder``. Raises BadInput if they cannot be used."""
     if section.tls_certificate is None:
         return None
@@ -36,5 +36,5 @@ def certificate_of(section: WebServer | Desk, folder: Path) -> tuple[Path, Path]
     return server.check_certificate(files, _name(section))
 
 
-def _name(section: WebServer | Desk) -> str:
+def _name(section: WebServer | DeskSection) -> str:
     return f"[{type(section).__name__.removesuffix('Section').lower()}]"

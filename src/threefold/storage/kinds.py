@@ -31,7 +31,7 @@ class Care(Flag):
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class KeyKind:
     """The objects whose keys begin with ``prefix``.
 
     ``forms`` has the rest of each possible key. In a form, ``{name}`` stands for any text without a slash, and
@@ -123,15 +123,15 @@ _DATA: Final = _KEPT | Care.PRUNE
 
 # A store is filled in this order: claims and seals are small and matter most, and only a recovery needs the packs.
 KINDS: Final = (
-    Kind("format", (), Care.UNHIDE),  # each store has its own, and gets it when it is complete
-    Kind("keys", ("{key id:dashed}",), _KEPT | Care.LOCK, may_precede_log=True),
-    Kind("epochs", ("{epoch:08x}",), _KEPT),
-    Kind("members", ("{generation:08x}",), _DECISION | Care.LOCK),
-    Kind("switches", ("{number:08x}/{k:hex}",), _DECISION | Care.LOCK, sealed_for="switch"),
-    Kind("degraded", _DECLARATIONS, _KEPT | Care.LOCK, sealed_for="degraded", may_precede_log=True),
-    Kind("timelines", ("{timeline:08x}",), _KEPT | Care.LOCK),
-    Kind("log", ("{epoch:08x}/{slot:012x}",), _KEPT, billed_as="log entries", listed_as="log"),
-    Kind(
+    KeyKind("format", (), Care.UNHIDE),  # each store has its own, and gets it when it is complete
+    KeyKind("keys", ("{key id:dashed}",), _KEPT | Care.LOCK, may_precede_log=True),
+    KeyKind("epochs", ("{epoch:08x}",), _KEPT),
+    KeyKind("members", ("{generation:08x}",), _DECISION | Care.LOCK),
+    KeyKind("switches", ("{number:08x}/{k:hex}",), _DECISION | Care.LOCK, sealed_for="switch"),
+    KeyKind("degraded", _DECLARATIONS, _KEPT | Care.LOCK, sealed_for="degraded", may_precede_log=True),
+    KeyKind("timelines", ("{timeline:08x}",), _KEPT | Care.LOCK),
+    KeyKind("log", ("{epoch:08x}/{slot:012x}",), _KEPT, billed_as="log entries", listed_as="log"),
+    KeyKind(
         "wal",
         ("{timeline:08x}/{segment:010x}",),
         _DATA | Care.LOCK,
@@ -139,7 +139,7 @@ KINDS: Final = (
         listed_as="wal",
         is_large=True,
     ),
-    Kind(
+    KeyKind(
         "snapshots",
         ("{id:revised}",),
         _DATA | Care.LOCK_LATER,
@@ -147,16 +147,16 @@ KINDS: Final = (
         listed_as="manifests",
         is_large=True,
     ),
-    Kind("packs", ("{id:dated}",), _DATA | Care.LOCK, billed_as="snapshots", listed_as="packs", is_large=True),
-    Kind("documents", _DOCUMENTS, _DATA | Care.LOCK, may_precede_log=True, may_grow=True),
-    Kind("files", _FILES, _DATA | Care.LOCK, billed_as="files", listed_as="files", is_large=True),
+    KeyKind("packs", ("{id:dated}",), _DATA | Care.LOCK, billed_as="snapshots", listed_as="packs", is_large=True),
+    KeyKind("documents", _DOCUMENTS, _DATA | Care.LOCK, may_precede_log=True, may_grow=True),
+    KeyKind("files", _FILES, _DATA | Care.LOCK, billed_as="files", listed_as="files", is_large=True),
     # The CRM deletes a request when it is done, and a fill or a scrub would bring it back.
-    Kind("intake", ("{name:uuid}",), Care.JOIN | Care.UNHIDE, billed_as="deferred changes", sealed_for="intake"),
+    KeyKind("intake", ("{name:uuid}",), Care.JOIN | Care.UNHIDE, billed_as="deferred changes", sealed_for="intake"),
     # No recovery from two stores needs the remaining kinds, and their writers make new objects.
-    Kind("bundles", _BUNDLES, Care.NONE, billed_as="bundles"),
-    Kind("prune", ("{id}", "{id}.{run}-now"), Care.NONE, billed_as="retention", may_grow=True),
-    Kind("beacons", _BEACONS, Care.NONE, billed_as="beacons", may_grow=True),
-    Kind(
+    KeyKind("bundles", _BUNDLES, Care.NONE, billed_as="bundles"),
+    KeyKind("prune", ("{id}", "{id}.{run}-now"), Care.NONE, billed_as="retention", may_grow=True),
+    KeyKind("beacons", _BEACONS, Care.NONE, billed_as="beacons", may_grow=True),
+    KeyKind(
         "probe",
         ("{id}/{test}", "{id}/{test}/{name}", "reserve/{number}", "versioning", "unhidden"),
         Care.NONE,
@@ -165,7 +165,7 @@ KINDS: Final = (
     ),
 )
 _BY_PREFIX: Final = {kind.prefix: kind for kind in KINDS}
-_FOREIGN: Final = Kind("", (), Care.NONE)
+_FOREIGN: Final = KeyKind("", (), Care.NONE)
 
 
 def prefixes_with(care: Care) -> tuple[str, ...]:
@@ -173,7 +173,7 @@ def prefixes_with(care: Care) -> tuple[str, ...]:
     return tuple(kind.prefix for kind in KINDS if kind.care & care)
 
 
-def kind_of(key: str) -> Kind:
+def kind_of(key: str) -> KeyKind:
     """Return the kind of an object key or a prefix. An unknown one has a kind that gets no care."""
     return _BY_PREFIX.get(key.partition("/")[0], _FOREIGN)
 

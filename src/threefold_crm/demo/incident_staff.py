@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.network.http_client import Request, Response, send
+from threefold.kernel.network.http_client import HttpRequest, Response, send
 from threefold_crm.edge.device_client import DeviceClient, Form
 
 DECISION: Final = "We work from the second site until the main site is rebuilt."
@@ -43,7 +43,7 @@ class PlanPages:
         method, body = ("POST", urlencode(form).encode()) if form else ("GET", None)
         url, headers = self.link.rstrip("/") + path, {"Content-Type": "application/x-www-form-urlencoded"}
         try:
-            response = await send(Request(method, url, headers, body, _MAX_PAGE_BYTES), _TIMEOUT_S)
+            response = await send(HttpRequest(method, url, headers, body, _MAX_PAGE_BYTES), _TIMEOUT_S)
         except Unavailable as error:
             raise Unavailable(f"the plan's server does not answer: {error}") from None
         if response.status >= 400:

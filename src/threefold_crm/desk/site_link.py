@@ -20,7 +20,7 @@ from uuid import UUID
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
+from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
 from threefold_crm.desk import clearing, feed, outage
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Forbidden
@@ -72,7 +72,7 @@ class SiteLink:
         if not key or not secrets.compare_digest(authorization.encode(), f"Bearer {key}".encode()):
             raise Forbidden("the key is wrong", hint="give `threefold desk connect` the desk's secrets/desk.key")
 
-    async def hear(self, sender: Sender, heartbeat: Heartbeat) -> DeskState:
+    async def hear(self, sender: SendingSite, heartbeat: SiteHeartbeat) -> DeskState:
         """Take a heartbeat. Raises Refused for another site, and Unavailable if a return cannot be recorded."""
         self._admit(sender)
         self._quiet_since = self.deps.clock.monotonic()
@@ -96,7 +96,7 @@ class SiteLink:
             )
         return self.state
 
-    async def take_feed(self, sender: Sender, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult | None:
+    async def take_feed(self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult | None:
         """Apply a feed. Returns None if ``body`` is empty, and the desk needs the rows. Raises ThreefoldError."""
         async with self._feeding:
             self._admit(sender)
@@ -149,7 +149,7 @@ class SiteLink:
         async with self.deps.database.read() as connection:
             return await outage.is_noted(connection, datetime.fromtimestamp(self.state.noticed_at, UTC))
 
-    def _admit(self, sender: Sender) -> None:
+    def _admit(self, sender: SendingSite) -> None:
         """Refuse another system, and a leader that a newer one has replaced."""
         state = self.state
         if sender.replaces or not state.system:

@@ -18,7 +18,7 @@ from joserfc.util import urlsafe_b64encode
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.network.http_client import Request, Response, send_blocking
+from threefold.kernel.network.http_client import HttpRequest, Response, send_blocking
 
 _TIMEOUT_S: Final = 20.0
 _MAX_RESPONSE_BYTES: Final = 64 << 20
@@ -86,7 +86,9 @@ class DeviceClient:
         if self._token:
             headers["Authorization"] = f"DPoP {self._token}"
         try:
-            return send_blocking(Request(method, self._url + target, headers, body, _MAX_RESPONSE_BYTES), _TIMEOUT_S)
+            return send_blocking(
+                HttpRequest(method, self._url + target, headers, body, _MAX_RESPONSE_BYTES), _TIMEOUT_S
+            )
         except Unavailable as error:
             raise Unavailable(f"the CRM does not answer at {self._url}: {error}") from None
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from threefold.kernel.network.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
+from threefold.kernel.network.http_client import HttpRequest, NoAnswer, NotSent, RequestFault, ResponseReading, send
 from threefold.kernel.network.resolver import resolve
 from threefold_crm.exchange import webhook_rules
 from threefold_crm.model.errors import Invalid
@@ -56,7 +56,7 @@ class WebhookClient:
         except Invalid as error:
             reason = error.message
         except NoAnswer as error:
-            reason = silence if error.fault is Fault.TIMEOUT else error.message
+            reason = silence if error.fault is RequestFault.TIMEOUT else error.message
         except NotSent as error:
             reason = f"cannot connect: {error.message}"
             if isinstance(error.cause, ssl.SSLError):
@@ -67,7 +67,9 @@ class WebhookClient:
 
     async def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> WebhookResponse:
         address = await self._address(urlsplit(url).hostname or "")
-        request = Request("POST", url, headers, body, _EXCERPT_BYTES, Reading.EXCERPT, self._tls, address=address)
+        request = HttpRequest(
+            "POST", url, headers, body, _EXCERPT_BYTES, ResponseReading.EXCERPT, self._tls, address=address
+        )
         response = await send(request, self._timeout)
         if response.accepted:
             return WebhookResponse(response.status)

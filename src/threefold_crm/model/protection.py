@@ -13,9 +13,9 @@ from threefold.kernel.output.finding import Finding
 from threefold.ui.printing.protection_words import (
     EXPLANATIONS,
     WORDS,
-    Drills,
-    Fault,
+    DrillVerdict,
     Level,
+    StatusReason,
     measured_findings,
 )
 
@@ -58,16 +58,16 @@ class ProtectionState:
     """
 
     level: Level = Level.UNKNOWN
-    faults: tuple[Fault, ...] = ()
+    faults: tuple[StatusReason, ...] = ()
     waiting: WaitCause | None = None
-    drills: Drills | None = None
+    drills: DrillVerdict | None = None
     mass_changes: tuple[MassChange, ...] = ()
     likely_cause: WaitCause = WaitCause.OTHER
 
     @property
     def alerts(self) -> tuple[Alert, ...]:
         """What the bell shows to administrators."""
-        of_drills = (self.drills or Drills()).faults
+        of_drills = (self.drills or DrillVerdict()).faults
         faults = [Alert(each.text, self.words, each.text, each.hint) for each in self.faults if each not in of_drills]
         changes = [Alert(each.id, "Mass change", each.summary, at=each.at) for each in self.mass_changes]
         drills = [Alert(each.text, "Drill", each.text, each.hint) for each in of_drills]

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.ui.printing.document import Section
+from threefold.ui.printing.document import DocumentSection
 from threefold_crm.readiness.damage import summary as damage
 from threefold_crm.readiness.incidents import incidents, review
 from threefold_crm.readiness.incidents.entries import as_entry
@@ -40,7 +40,7 @@ class _Kept:
     """
 
     key: tuple[object, ...]
-    estimate: Section
+    estimate: DocumentSection
     entries: int = -1
     exported: list[dict[str, Any]] = field(default_factory=list)
 
@@ -79,7 +79,7 @@ async def _estimated(connection: Connection, incident: Row, estimates: Estimates
 
 
 async def _with_duplicates(
-    connection: Connection, incident: Row, objectives: Mapping[str, int | None], estimate: Section
+    connection: Connection, incident: Row, objectives: Mapping[str, int | None], estimate: DocumentSection
 ) -> list[dict[str, Any]]:
     """A duplicate has no entries: they are in the timeline of the incident that it was joined to."""
     read = await review.read(connection, incident, objectives)

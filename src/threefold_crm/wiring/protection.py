@@ -27,7 +27,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
-from threefold.ui.printing.protection_words import Drills, Fault, Level
+from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
 from threefold_crm.model.protection import MassChange, ProtectionState, WaitCause
 from threefold_crm.wiring.deferral import DeferralStores
 
@@ -38,7 +38,7 @@ _ALERTS_INTERVAL_S: Final = 10.0
 _FIRST_PAUSE_AFTER_S: Final = 15.0
 _PAUSE_AFTER_S: Final = 300.0
 _MAX_RESUME_S: Final = 3.0
-_OTHER_DATABASE: Final = Fault(
+_OTHER_DATABASE: Final = StatusReason(
     "the CRM's database is not on the protected server", "compare [crm] dsn with [system] dsn"
 )
 
@@ -103,7 +103,7 @@ class CrmProtection:
     def record(self, status: ProtectionStatus | ThreefoldError, began: float) -> None:
         """Keep the result of a measurement, which is valid for a limited time from the monotonic time ``began``."""
         if isinstance(status, ThreefoldError):
-            self._status, self._state = None, ProtectionState(faults=(Fault(status.message, status.hint),))
+            self._status, self._state = None, ProtectionState(faults=(StatusReason(status.message, status.hint),))
         else:
             self._status, self._state = status, _state_of(status)
             self._epoch = status.leader.epoch if status.leader else self._epoch
@@ -149,16 +149,16 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
         Level(status.assessment.protection),
         _faults(status.assessment.reasons),
         waiting=cause if status.assessment.nobody_can_save else None,
-        drills=Drills(drills.history.passed_at, _faults(status.drill_faults)) if drills else None,
+        drills=DrillVerdict(drills.history.passed_at, _faults(status.drill_faults)) if drills else None,
         likely_cause=cause,
     )
 
 
-def _faults(found: Iterable[Finding]) -> tuple[Fault, ...]:
+def _faults(found: Iterable[Finding]) -> tuple[StatusReason, ...]:
     """Of those with the same effect and hint, such as "commits wait: ...", only the first."""
-    faults: dict[tuple[str, str], Fault] = {}
+    faults: dict[tuple[str, str], StatusReason] = {}
     for each in found:
-        faults.setdefault((each.text.partition(":")[0], each.remedy), Fault(each.text, each.remedy))
+        faults.setdefault((each.text.partition(":")[0], each.remedy), StatusReason(each.text, each.remedy))
     return tuple(faults.values())
 
 

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from threefold.cli.catch_up.options import CatchUpOptions
 from threefold.cli.catch_up.run import catch_up
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections.failover import CatchUp
+from threefold.settings.sections.failover import CatchUpSection
 
 LOCAL = ["http://127.0.0.1:1"]
 
@@ -37,7 +37,7 @@ def test_invalid_options(options: dict, message: str, tmp_path: Path, monkeypatc
 
 def test_listener_for_other_machines_needs_a_token_and_tls() -> None:
     with pytest.raises(ValidationError, match="token is required"):
-        CatchUp(listen="127.0.0.1:1")
+        CatchUpSection(listen="127.0.0.1:1")
     with pytest.raises(ValidationError, match="needs tls_certificate"):
-        CatchUp(token="env:TOKEN", listen="0.0.0.0:8096")
-    assert CatchUp(token="env:TOKEN", listen="0.0.0.0:8096", allow_http=True).token
+        CatchUpSection(token="env:TOKEN", listen="0.0.0.0:8096")
+    assert CatchUpSection(token="env:TOKEN", listen="0.0.0.0:8096", allow_http=True).token

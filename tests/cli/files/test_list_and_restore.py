@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
-from threefold.cli.files.options import ListOptions, RestoreOptions
+from threefold.cli.files.options import FilesListOptions, FilesRestoreOptions
 from threefold.cli.files.run import list_files, restore
 from threefold.cli.shared.options import KeyOptions
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
@@ -42,7 +42,7 @@ async def written(monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
 
 
 async def _listed(capsys: pytest.CaptureFixture[str], **options: Any) -> str:
-    await list_files(ListOptions(**options))
+    await list_files(FilesListOptions(**options))
     return capsys.readouterr().out
 
 
@@ -69,7 +69,7 @@ async def test_the_sets_a_folder_and_deleted_files_are_listed(
 async def test_each_listed_version_is_restored_by_its_time(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     times = re.findall(r"(\S+ \S+ UTC) +\d B", await _listed(capsys, path="docs/a.pdf"))
     for at, content in zip(times, (b"first", b"second"), strict=True):
-        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path / at, at=at))
+        await restore(FilesRestoreOptions(path="docs/a.pdf", into=tmp_path / at, at=at))
         assert found_in(tmp_path / at) == {b"": FOLDER, b"a.pdf": content}
 
 
@@ -77,19 +77,19 @@ async def test_each_listed_version_is_restored_by_its_time(capsys: pytest.Captur
 async def test_each_listed_version_is_restored_by_its_id(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     listed = json.loads(await _listed(capsys, path="docs/a.pdf", as_json=True))["versions"]
     for version, content in zip((each["version"] for each in listed), (b"first", b"second"), strict=True):
-        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path / version, version=version))
+        await restore(FilesRestoreOptions(path="docs/a.pdf", into=tmp_path / version, version=version))
         assert found_in(tmp_path / version) == {b"": FOLDER, b"a.pdf": content}
     with pytest.raises(NotFound, match=r"version 0 of docs/a\.pdf not found"):
-        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path, version="0"))
+        await restore(FilesRestoreOptions(path="docs/a.pdf", into=tmp_path, version="0"))
 
 
 @pytest.mark.usefixtures("written")
 async def test_deleted_files_are_restored_when_named(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     for path in ("docs/gone", "docs/old", "docs"):
-        await restore(RestoreOptions(path=path, into=tmp_path))
+        await restore(FilesRestoreOptions(path=path, into=tmp_path))
     assert "2 deleted files left out: add --deleted" in capsys.readouterr().out
     assert {b"gone", b"old/b", b"docs/a.pdf"} <= found_in(tmp_path).keys() - {b"docs/gone"} == found_in(tmp_path).keys()
-    await restore(RestoreOptions(path="docs", into=tmp_path, deleted=True))
+    await restore(FilesRestoreOptions(path="docs", into=tmp_path, deleted=True))
     assert (tmp_path / "docs/old/b").read_bytes() == b"b"
 
 
@@ -100,7 +100,7 @@ async def test_a_path_can_be_absolute_or_escaped_as_in_the_list(
     sets = [SimpleNamespace(name=name, path=path, is_bucket=False) for name, path in (("all", "."), ("docs", "docs"))]
     monkeypatch.setattr(KeyOptions, "settings", SimpleNamespace(files=sets, path=Path("/srv").joinpath))
     for path in ("docs/[red]\\x1b\\xff", "/srv/docs/a.pdf"):
-        await restore(RestoreOptions(path=path, into=tmp_path))
+        await restore(FilesRestoreOptions(path=path, into=tmp_path))
     assert found_in(tmp_path) == {b"": FOLDER, b"[red]\x1b\xff": b"odd", b"a.pdf": b"second"}
 
 
@@ -115,12 +115,12 @@ async def test_a_different_file_is_kept_and_a_damaged_one_is_named(
 ) -> None:
     (tmp_path / "a.pdf").write_bytes(b"mine")
     with pytest.raises(Refused, match="has other content at 1 path"):
-        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path))
+        await restore(FilesRestoreOptions(path="docs/a.pdf", into=tmp_path))
     assert (tmp_path / "a.pdf").read_bytes() == b"mine"
     assert capsys.readouterr().out.startswith(f"Nothing was restored as {tmp_path}/a.pdf.")
     await written.damage(b"odd")
     with pytest.raises(Damaged, match="1 file could not be restored"):
-        await restore(RestoreOptions(path="docs", into=tmp_path))
+        await restore(FilesRestoreOptions(path="docs", into=tmp_path))
     printed = capsys.readouterr().out
     assert "Restored 1 of 2 files" in printed
     assert "[red]\\x1b\\xff: files/journal/docs/" in printed
@@ -143,7 +143,7 @@ async def test_wrong_arguments_have_a_hint_and_create_nothing(
     tmp_path: Path, path: str, at: str | None, kind: type[ThreefoldError], hint: str
 ) -> None:
     with pytest.raises(kind) as raised:
-        await restore(RestoreOptions(path=path, into=tmp_path / "new", at=at))
+        await restore(FilesRestoreOptions(path=path, into=tmp_path / "new", at=at))
     assert hint in raised.value.hint
     assert not (tmp_path / "new").exists()
 
@@ -162,9 +162,9 @@ def live(written: WrittenSet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -
 
 async def test_a_restore_in_place_adds_what_is_missing_with_its_folders(live: Path) -> None:
     (live / "a.pdf").write_bytes(b"mine")
-    await restore(RestoreOptions(path="docs/old/b", in_place=True))
+    await restore(FilesRestoreOptions(path="docs/old/b", in_place=True))
     with pytest.raises(Refused, match="has other content at 1 path"):
-        await restore(RestoreOptions(path="docs/a.pdf", in_place=True))
+        await restore(FilesRestoreOptions(path="docs/a.pdf", in_place=True))
     assert found_in(live) == {b"": FOLDER, b"a.pdf": b"mine", b"old": FOLDER, b"old/b": b"b"}
     assert (live / "old").stat().st_mode & 0o777 == 0o750
 
@@ -173,11 +173,11 @@ async def test_a_restore_in_place_follows_no_link_and_needs_the_sets_folder(live
     (outside := tmp_path / "outside").mkdir()
     (live / "old").symlink_to(outside)
     with pytest.raises(ThreefoldError):
-        await restore(RestoreOptions(path="docs/old/b", in_place=True))
+        await restore(FilesRestoreOptions(path="docs/old/b", in_place=True))
     assert not list(outside.iterdir())
     live.rename(tmp_path / "moved")
     with pytest.raises(NotFound, match="finds no folder"):
-        await restore(RestoreOptions(path="docs/gone", in_place=True))
+        await restore(FilesRestoreOptions(path="docs/gone", in_place=True))
     for options in ({}, {"in_place": True, "into": tmp_path}):
         with pytest.raises(BadInput, match="exactly one of"):
-            await restore(RestoreOptions(path="docs/gone", **options))
+            await restore(FilesRestoreOptions(path="docs/gone", **options))

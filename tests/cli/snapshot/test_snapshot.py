@@ -11,7 +11,7 @@ import pytest
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.connection import SystemIdentity
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.snapshot import settled as module
 
@@ -28,7 +28,7 @@ async def test_only_a_leader_of_the_same_timeline_counts(
         return SimpleNamespace(epoch=1, beat=1, settled=Lsn(100), system_identifier=system, timeline=timeline, part=2)
 
     monkeypatch.setattr(module, "read_leader", leader)
-    waiting = module.until_settled({}, NO_KEY, SystemClock(), Identity(7, 1, Lsn(90)), Lsn(90))
+    waiting = module.until_settled({}, NO_KEY, SystemClock(), SystemIdentity(7, 1, Lsn(90)), Lsn(90))
     if safe:
         assert await waiting == 2
     else:
@@ -56,7 +56,7 @@ async def test_a_new_part_does_not_contain_the_log_of_the_snapshot(monkeypatch: 
     monkeypatch.setattr(module, "_FIRST_POLL_S", 0.0)
     with pytest.raises(Unavailable, match="new part"):
         await module.until_settled(
-            {}, NO_KEY, SystemClock(), Identity(7, 1, Lsn(90)), Lsn(90), before=cast("LeaderStatus", before)
+            {}, NO_KEY, SystemClock(), SystemIdentity(7, 1, Lsn(90)), Lsn(90), before=cast("LeaderStatus", before)
         )
     assert not beacons  # the beacon from before the base backup was ignored
 
@@ -65,4 +65,4 @@ async def test_a_new_part_does_not_contain_the_log_of_the_snapshot(monkeypatch: 
 async def test_an_unreadable_beacon_is_not_a_stopped_server(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "read_leader", AsyncMock(return_value=None))
     with pytest.raises(Unavailable, match="it is unknown"):
-        await module.until_settled({}, NO_KEY, SystemClock(), Identity(7, 1, Lsn(90)), Lsn(90), before=Mock())
+        await module.until_settled({}, NO_KEY, SystemClock(), SystemIdentity(7, 1, Lsn(90)), Lsn(90), before=Mock())

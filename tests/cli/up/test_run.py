@@ -12,7 +12,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up import foreground as up_run
 from threefold.kernel.errors import Refused
 from threefold.settings.home import Home
-from threefold.settings.sections.sections import Settings, System
+from threefold.settings.sections.sections import Settings, SystemSection
 
 
 class _Stack:
@@ -32,7 +32,7 @@ class _Stack:
 
 def _run(monkeypatch: pytest.MonkeyPatch, output: Output, started: list[str]) -> None:
     monkeypatch.setattr(up_run, "Stack", type("_Started", (_Stack,), {"started": started}))
-    home = Home(Path("/nowhere"), Settings.model_construct(system=System.model_construct(), store=()))
+    home = Home(Path("/nowhere"), Settings.model_construct(system=SystemSection.model_construct(), store=()))
     monkeypatch.setattr(Settings, "warnings", lambda _: [])
     asyncio.run(up_run.run(home, output, lambda stack: stack.start_stores(), with_guard=False))
 

@@ -12,14 +12,14 @@ import pytest
 
 from tests.support.crm.desk import SITE, Desk
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.protocols.desk_protocol import Heartbeat, Sender
+from threefold.kernel.protocols.desk_protocol import SendingSite, SiteHeartbeat
 from threefold_crm.desk import issues
 from threefold_crm.desk.site_link import SiteLink
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.readiness.incidents.incidents import open_by_hand
 
-BEAT = Heartbeat("old-host", "7/1", 3600)
-RECOVERED = Heartbeat("new-host", "7/2", 3600)
+BEAT = SiteHeartbeat("old-host", "7/1", 3600)
+RECOVERED = SiteHeartbeat("new-host", "7/2", 3600)
 RESTORED = "SELECT scenario FROM crm.incidents WHERE restored_at IS NOT NULL ORDER BY 1"
 
 
@@ -59,12 +59,12 @@ async def test_the_desk_serves_one_site_and_does_not_blame_it_for_its_own_downti
     desk.link = SiteLink(desk.link.deps)
     await desk.link.look()
     assert not desk.link.state.is_silent
-    for other in (replace(SITE, epoch=2), Sender("staging", 9)):
+    for other in (replace(SITE, epoch=2), SendingSite("staging", 9)):
         with pytest.raises(Refused, match="another site"):
             await desk.link.hear(other, BEAT)
         with pytest.raises(Refused, match="another site"):
             await desk.feed(sender=other)
-    assert (await desk.link.hear(Sender("new", 1, replaces=True), BEAT)).system == "new"
+    assert (await desk.link.hear(SendingSite("new", 1, replaces=True), BEAT)).system == "new"
 
 
 async def test_reports_are_saved_once_and_exported_as_text(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:

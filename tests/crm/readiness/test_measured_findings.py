@@ -14,7 +14,7 @@ from tests.support.crm import statements
 from tests.support.crm.database import crm
 from tests.support.crm.plan_world import pdf_words, words
 from tests.support.crm.services import NO_EDGE
-from threefold.ui.printing.protection_words import Drills, Fault, Level
+from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
 from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.protection import ProtectionState
 from threefold_crm.model.serving_site import ServingSite
@@ -22,9 +22,11 @@ from threefold_crm.readiness.plan import versions
 from threefold_crm.readiness.plan.export import export_plan
 from threefold_crm.sample.company import load_company
 
-PASSED = Drills(datetime(2026, 1, 1, tzinfo=UTC))
+PASSED = DrillVerdict(datetime(2026, 1, 1, tzinfo=UTC))
 FINE = ProtectionState(Level.PROTECTED, drills=PASSED)
-STOPPED = ProtectionState(Level.UNPROTECTED, (Fault("<S2> does not answer", "threefold store status"),), drills=PASSED)
+STOPPED = ProtectionState(
+    Level.UNPROTECTED, (StatusReason("<S2> does not answer", "threefold store status"),), drills=PASSED
+)
 
 
 @pytest.mark.parametrize(
@@ -34,9 +36,9 @@ STOPPED = ProtectionState(Level.UNPROTECTED, (Fault("<S2> does not answer", "thr
         (STOPPED, ["Not protected."]),
         (replace(FINE, level=Level.DEGRADED), ["Protection reduced."]),
         (ProtectionState(), ["Protection unknown.", "The result of the last drill is unknown."]),
-        (replace(FINE, drills=Drills()), ["No drill has passed yet."]),
-        (replace(FINE, drills=Drills(None, (Fault("a drill failed"),))), ["A drill failed."]),
-        (replace(FINE, drills=replace(PASSED, faults=(Fault("a drill is overdue"),))), ["A drill is overdue."]),
+        (replace(FINE, drills=DrillVerdict()), ["No drill has passed yet."]),
+        (replace(FINE, drills=DrillVerdict(None, (StatusReason("a drill failed"),))), ["A drill failed."]),
+        (replace(FINE, drills=replace(PASSED, faults=(StatusReason("a drill is overdue"),))), ["A drill is overdue."]),
     ],
 )
 def test_only_a_protected_system_with_a_passed_drill_has_none(state: ProtectionState, beginnings: list[str]) -> None:
@@ -77,5 +79,5 @@ async def test_they_are_shown_and_printed_but_never_stored(monkeypatch: pytest.M
 
 
 def test_the_bell_shows_a_failed_drill_once() -> None:
-    faults = (Fault("a drill failed"),)
-    assert len(ProtectionState(Level.DEGRADED, faults, drills=Drills(None, faults)).alerts) == 1
+    faults = (StatusReason("a drill failed"),)
+    assert len(ProtectionState(Level.DEGRADED, faults, drills=DrillVerdict(None, faults)).alerts) == 1

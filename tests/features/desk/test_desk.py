@@ -14,13 +14,13 @@ from threefold.features.desk.desk_client import DeskClient
 from threefold.features.desk.desk_health import check_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import DeskState
-from threefold.settings.sections.desk import Desk
+from threefold.settings.sections.desk import DeskSection
 
 NOW = 1_800_000_000.0
 FRESH = DeskState("acme", 3, heard_at=NOW, fed_at=NOW - 2 * 3600)
 
 
-async def faults(desk: Desk, file: Path) -> list[str]:
+async def faults(desk: DeskSection, file: Path) -> list[str]:
     settings = SimpleNamespace(
         desk=desk, crm=None, system=SimpleNamespace(name="acme"), path=lambda _: file, secret=str
     )
@@ -48,10 +48,10 @@ async def test_each_state_has_its_findings(changes, at_site, at_desk, tmp_path: 
         return state
 
     monkeypatch.setattr(DeskClient, "state", answer)
-    assert await faults(Desk(url="http://localhost:1", key="env:KEY"), file) == at_site
-    assert await faults(Desk(here=True, key="env:KEY"), file) == at_desk
+    assert await faults(DeskSection(url="http://localhost:1", key="env:KEY"), file) == at_site
+    assert await faults(DeskSection(here=True, key="env:KEY"), file) == at_desk
 
 
 async def test_a_desk_that_does_not_answer_is_reported(tmp_path: Path) -> None:
-    assert await faults(Desk(url=f"http://127.0.0.1:{free_port()}", key="env:KEY"), tmp_path) == ["desk-away"]
-    assert await faults(Desk(), tmp_path) == []
+    assert await faults(DeskSection(url=f"http://127.0.0.1:{free_port()}", key="env:KEY"), tmp_path) == ["desk-away"]
+    assert await faults(DeskSection(), tmp_path) == []

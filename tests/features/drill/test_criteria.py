@@ -23,7 +23,7 @@ from threefold.features.drill.result_words import summary
 from threefold.kernel.lsn import Lsn
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.sections.drill import Drill, DrillPlan
+from threefold.settings.sections.drill import DrillPlan, DrillSection
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", DrillScope("crm"), Criteria("", ""))
@@ -33,9 +33,9 @@ LEADER = replace(LEADER, commits=CommitReport(answered_s=0.0))
 
 
 def test_settings_take_the_words_of_the_manual():
-    assert Drill(every="Quarterly").every == timedelta(days=91)
+    assert DrillSection(every="Quarterly").every == timedelta(days=91)
     with pytest.raises(ValueError, match="two brackets"):
-        Drill(plan={"name": "shop"})
+        DrillSection(plan={"name": "shop"})
     assert DrillPlan(name="shop", rpo="0").rpo == DrillPlan(name="shop", rpo=0).rpo == timedelta(0)
 
 

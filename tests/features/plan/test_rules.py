@@ -32,7 +32,7 @@ from threefold.features.plan.plan_copies import ServerPosition
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.web.plan_visit import with_phone_links
 from threefold.kernel.errors import Unavailable
-from threefold.settings.sections.web import Plan
+from threefold.settings.sections.web import PlanSection
 from threefold_crm.readiness.incidents import printed
 
 
@@ -205,7 +205,7 @@ def test_telephone_numbers_become_links(text: str, html: str) -> None:
 )
 def test_settings_that_would_expose_or_break_the_link_are_refused(settings: dict[str, Any]) -> None:
     with pytest.raises(ValidationError):
-        Plan(**settings)
+        PlanSection(**settings)
 
 
 def test_the_next_step_is_the_first_that_the_crm_does_not_have_as_done() -> None:

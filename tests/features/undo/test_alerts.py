@@ -12,7 +12,7 @@ from threefold.features.undo.alerts.beacon import WatchState
 from threefold.features.undo.records_results import TableCounts
 from threefold.health.status.watcher import watcher_of
 from threefold.kernel.errors import Unavailable
-from threefold.settings.sections.alerts import Alerts
+from threefold.settings.sections.alerts import AlertsSection
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -32,7 +32,7 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
     ],
 )
 def test_default_thresholds(tables, rule) -> None:
-    default = Alerts()
+    default = AlertsSection()
     rules = AlertRules(default.rows, default.table_rows, default.table_percent, ("edge.*", "job*"))
     assert rules.broken_by(tables, {"a.huge": 10**7, "a.medium": 2000, "a.tiny": 60}) == rule
 

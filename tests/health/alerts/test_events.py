@@ -24,7 +24,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.hints import Shell
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.report import discard_event
-from threefold.postgres.host_choice import Host, HostState, Role
+from threefold.postgres.host_choice import Host, HostRole, HostState
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION
 from threefold.protect.primary.commit_wait import GOES_ON, Effect, PrimaryState, commit_finding, problems
@@ -276,7 +276,7 @@ async def test_a_replaced_primary_is_offered_no_way_to_go_on(office) -> None:
 
 async def test_two_writable_servers_are_one_message_that_hides_no_outage(office) -> None:
     leader = office.node()
-    hosts = tuple(HostState(Host(name, ""), Role.WRITABLE) for name in ("one", "two"))
+    hosts = tuple(HostState(Host(name, ""), HostRole.WRITABLE) for name in ("one", "two"))
     leader.monitor._servers.hosts, leader.monitor._servers.run = hosts, lambda *_: asyncio.Event().wait()
     assert await office.after(60) == ["writable-servers began"]
     leader.cut(*NAMES)

@@ -21,7 +21,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rate, Rates
-from threefold.settings.sections.snapshot import Snapshot
+from threefold.settings.sections.snapshot import SnapshotSection
 from threefold.storage.vault.manifest import Summary
 
 pytestmark = pytest.mark.usefixtures("virtual_time", "rare_polls")
@@ -149,7 +149,7 @@ async def test_frequent_scheduled_snapshots_cause_no_pause():
 
 async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeypatch, tmp_path):
     monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 190 * 10**6)
-    parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="200MB")))
+    parts = SimpleNamespace(settings=SimpleNamespace(snapshot=SnapshotSection(max_memory="200MB")))
     reason = await log_bound_access.SnapshotAccess(parts, ["touch", tmp_path / "started"], AsyncMock()).take()
     assert "it needs 200 MB of memory" in reason
     assert not (tmp_path / "started").exists()
@@ -158,7 +158,7 @@ async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeyp
 async def test_a_generous_max_memory_prevents_no_snapshot(monkeypatch):
     monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 700 * 10**6)
     monkeypatch.setattr(log_bound_access, "run_at_low_priority", AsyncMock(return_value=""))
-    parts = SimpleNamespace(settings=SimpleNamespace(snapshot=Snapshot(max_memory="1GB")))
+    parts = SimpleNamespace(settings=SimpleNamespace(snapshot=SnapshotSection(max_memory="1GB")))
     assert await log_bound_access.SnapshotAccess(parts, [], AsyncMock()).take() == ""
 
 
@@ -205,8 +205,8 @@ async def test_the_systems_of_a_process_take_turns():
 
 
 async def test_the_setting_is_a_duration_or_off():
-    limits = [Snapshot(**keys).max_replay_s for keys in ({}, {"max_replay": "90s"}, {"max_replay": "Off"})]
+    limits = [SnapshotSection(**keys).max_replay_s for keys in ({}, {"max_replay": "90s"}, {"max_replay": "Off"})]
     assert limits == [300, 90, None]
     for invalid in ("0s", "soon", 5, False):
         with pytest.raises(ValidationError, match='"off"'):
-            Snapshot(max_replay=invalid)
+            SnapshotSection(max_replay=invalid)

@@ -16,7 +16,7 @@ from threefold.host.up.schedule import JOBS, Job, Schedule
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.settings.sections.drill import Drill
+from threefold.settings.sections.drill import DrillSection
 
 __all__ = ["virtual_time"]  # a fixture
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -90,7 +90,7 @@ async def test_the_first_drill_runs_in_the_first_night(tmp_path: Path) -> None:
     began, drills = CLOCK.now(), list[datetime]()
 
     async def execute(job: Job) -> str:
-        if job.verb == "drill run" and DrillSchedule(Drill().every).due(DrillHistory(), CLOCK.now()).run:
+        if job.verb == "drill run" and DrillSchedule(DrillSection().every).due(DrillHistory(), CLOCK.now()).run:
             drills.append(CLOCK.now())
         return "done"
 

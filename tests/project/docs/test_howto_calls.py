@@ -12,7 +12,7 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import own
 from tests.support.docs.pages import blocks
 from tests.support.sites.calls import kamailio, needs_kamailio
-from threefold.settings.sections.failover import Calls
+from threefold.settings.sections.failover import CallsSection
 
 PAGE = "docs/howto/switch-calls.md"
 RING_S = 20.0
@@ -20,7 +20,7 @@ RING_S = 20.0
 
 def test_the_settings_of_the_page_are_valid() -> None:
     assert all(
-        Calls(**tomllib.loads(each.text)["calls"]).configured for each in blocks(PAGE) if each.language == "toml"
+        CallsSection(**tomllib.loads(each.text)["calls"]).configured for each in blocks(PAGE) if each.language == "toml"
     )
 
 

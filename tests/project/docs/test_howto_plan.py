@@ -11,14 +11,14 @@ from tests.support.docs.pages import blocks
 from tests.support.docs.terminal import terminal
 from tests.support.ports import free_port
 from tests.support.sites.offsite_plan import plan_site
-from threefold.settings.sections.web import Plan
+from threefold.settings.sections.web import PlanSection
 
 PAGE = "docs/howto/keep-the-plan-at-hand.md"
 
 
 def test_the_settings_of_the_page_are_valid() -> None:
     (block,) = (each for each in blocks(PAGE) if each.language == "toml")
-    assert Plan(**tomllib.loads(block.text)["plan"]).url() == "https://plan.example.com:8443"
+    assert PlanSection(**tomllib.loads(block.text)["plan"]).url() == "https://plan.example.com:8443"
 
 
 @pytest.mark.slow

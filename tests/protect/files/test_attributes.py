@@ -192,7 +192,7 @@ async def test_a_volume_keeps_its_numbers_also_in_acls_and_a_difference_is_said(
     tmp_path: Path, source: str, flags: int, option: str | None, number: int
 ) -> None:
     written = WrittenSet(source=source)
-    packed = attributes.pack({attributes.ACCESS_ACL: acl(4242), attributes.Account("user", 4242).key: b"root"})
+    packed = attributes.pack({attributes.ACCESS_ACL: acl(4242), attributes.AclAccount("user", 4242).key: b"root"})
     fields = {"user": b"root", "uid": 4242, "mode": 0o4660, "flags": flags | Flag.ATTRIBUTES_READ, "attributes": packed}
     await written.store({b"": FOLDER, b"a": b"1"}, **fields)
     done = await _restore(written.stores, tmp_path / "t", owners=option)

@@ -16,7 +16,7 @@ from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.watching import observer
 from threefold.storage.files.choice import Moment
-from threefold.storage.files.objects import Notice, add_notices
+from threefold.storage.files.objects import SetNotice, add_notices
 
 LOG = os.urandom(300_000)
 
@@ -268,7 +268,7 @@ async def test_commits_keep_waiting_for_other_files_that_change_often(stores, ro
 
 def test_the_notices_of_a_set_are_limited_and_lasting_ones_stay():
     known = {}
-    add_notices(known, [Notice("link", "a", 1, 1, 0, 1), Notice("missing", "", 1, 1, 2, 1)])
-    add_notices(known, (Notice("open", "upload", 1, n, n + 1, 1) for n in range(3, 5000)))
+    add_notices(known, [SetNotice("link", "a", 1, 1, 0, 1), SetNotice("missing", "", 1, 1, 2, 1)])
+    add_notices(known, (SetNotice("open", "upload", 1, n, n + 1, 1) for n in range(3, 5000)))
     assert len(known) <= 2000
     assert {each.kind for each in known.values()} == {"link", "missing", "open"}

@@ -27,7 +27,7 @@ from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.watching.observer import Primary, ProtectedSet
 from threefold.storage.files import set_stores
-from threefold.storage.files.choice import Horizon, Moment, Recovery
+from threefold.storage.files.choice import Horizon, Moment, RecoveryRecord
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
 from threefold.storage.files.journal_writer import fence
 from threefold.storage.files.object_keys import RUNS
@@ -267,7 +267,7 @@ class History:
         moment, timeline = target.moment, target.moment.timeline + 1
         forks = (*moment.forks, (moment.timeline, moment.end))
         server = old.clock.new_id()
-        recovery = Recovery(server, timeline, time_of(old.now_us()), replace(moment, forks=(), recoveries=()))
+        recovery = RecoveryRecord(server, timeline, time_of(old.now_us()), replace(moment, forks=(), recoveries=()))
         recoveries = (*moment.recoveries, recovery)
         without_agent = Moment(part, timeline, forks, recoveries=recoveries)
         assert await stored_contents(self.stores, without_agent) == given, "the new site has other files"

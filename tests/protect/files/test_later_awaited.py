@@ -21,7 +21,7 @@ from threefold.protect.files.later.record import RecordWriter, State, remove_rec
 from threefold.protect.files.restoring.hold import Hold, check_hold, write_hold
 from threefold.protect.files.watching.observer import Primary
 from threefold.storage.files.catalogue import open_catalogue
-from threefold.storage.files.choice import Recovery
+from threefold.storage.files.choice import RecoveryRecord
 from threefold.storage.files.set_stores import SetStores
 
 FILES = {f"in/{number:02}": b"old %d" % number for number in range(60)}  # the oldest first
@@ -37,7 +37,7 @@ async def _half_restored(
     for number, name in enumerate(FILES):
         os.utime(root / name, (number, number))
     moment = await store_folder(stores, root)
-    recovery = Recovery("own", 2, stores.clock.now(), moment)
+    recovery = RecoveryRecord("own", 2, stores.clock.now(), moment)
     shutil.rmtree(root)
     root.mkdir()
     go_on, stage = asyncio.Event(), later_restore.restore_files

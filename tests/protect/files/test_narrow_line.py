@@ -14,7 +14,7 @@ from threefold.protect.files.storing.agent import Agent
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.storage.files.journal_writer import JournalWriter
-from threefold.storage.files.objects import Entry
+from threefold.storage.files.objects import JournalEntry
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 
@@ -53,7 +53,7 @@ async def test_content_of_the_backlog_stays_out_of_the_entries_that_commits_wait
     async with stores.uploads(awaited=awaited) as uploads:
         packer = JournalWriter(stores, 1).packer(uploads)
         packer.add(bytes(32), 1_000_000, bytes(1_000_000))
-        _, inside = await packer.entry(Entry())
+        _, inside = await packer.entry(JournalEntry())
     assert bool(inside) is awaited
 
 

@@ -13,14 +13,14 @@ from threefold.protect.leader.fill import FillResult, fill
 from threefold.protect.leader.store_replacement import JoiningStore
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.object_keys import slot_key
-from threefold.storage.files.objects import Entry, encode_entry, encode_marker
+from threefold.storage.files.objects import JournalEntry, encode_entry, encode_marker
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import ObjectStore
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 SLOT = slot_key(NAME, 1, 900)
-SEAL, ENTRY = encode_marker(SLOT, KEYRING, bytes(12)), encode_entry(Entry(), b"", SLOT, KEYRING, bytes(12))
+SEAL, ENTRY = encode_marker(SLOT, KEYRING, bytes(12)), encode_entry(JournalEntry(), b"", SLOT, KEYRING, bytes(12))
 
 
 async def _fill(target: ObjectStore, *sources: ObjectStore) -> FillResult:

@@ -13,7 +13,7 @@ from threefold.cli.snapshot import run as command
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.server_errors import MissingFile
 from threefold.protect.leader import comparison, part_snapshot
 from threefold.protect.snapshot import needed_log
@@ -71,8 +71,8 @@ async def test_in_a_new_part_a_standby_is_used_only_with_the_primarys_wal(
         async def __aexit__(self, *_: object) -> None:
             pass
 
-        async def identify(self) -> Identity:
-            return Identity(7, 1, Lsn(100))
+        async def identify(self) -> SystemIdentity:
+            return SystemIdentity(7, 1, Lsn(100))
 
         async def show(self, name: str) -> str:
             return "on" if name == "in_hot_standby" else "16MB"

@@ -16,10 +16,10 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, until
 from threefold.kernel.clock import SystemClock
 from threefold.protect.snapshot.packing import Pace
-from threefold.settings.sections.snapshot import Snapshot
+from threefold.settings.sections.snapshot import SnapshotSection
 from threefold.storage.line.carrier import announce
 from threefold.storage.line.sharing import the_line
-from threefold.storage.line.tcp_flows import Flow, TcpFlows
+from threefold.storage.line.tcp_flows import TcpFlow, TcpFlows
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.storage.vault.pack import PACK_BYTES
 from threefold.storage.vault.uploads import Uploads
@@ -55,12 +55,12 @@ class _Link(TcpFlows):
     def add(self, descriptor: int) -> int:
         return descriptor
 
-    def search(self) -> dict[int, Flow]:
+    def search(self) -> dict[int, TcpFlow]:
         return {}
 
-    def measure(self, inode: int) -> Flow:
+    def measure(self, inode: int) -> TcpFlow:
         each = self.connections[inode]
-        return Flow(443, int(each.delivered), int(each.unsent), int(each.queued), each.rtt_s - _RTT_S)
+        return TcpFlow(443, int(each.delivered), int(each.unsent), int(each.queued), each.rtt_s - _RTT_S)
 
     def limit(self, inode: int, rate: float) -> None:
         self.connections[inode].rate = rate
@@ -188,4 +188,4 @@ async def test_the_command_keeps_the_setting_unless_an_option_overrides_it() -> 
 @pytest.mark.parametrize("rate", ["fast", "0MB/s", "20Mbit/s", 20])
 def test_an_invalid_rate_is_refused(rate: object) -> None:
     with pytest.raises(ValueError, match=r"invalid rate .*20MB/s"):
-        Snapshot.model_validate({"rate": rate})
+        SnapshotSection.model_validate({"rate": rate})

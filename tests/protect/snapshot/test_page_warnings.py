@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from threefold.health.monitor.faults import of_damage
-from threefold.postgres.replication.checksum_failures import FailedFile, RelationFile, failed_files
+from threefold.postgres.replication.checksum_failures import FailedFile, RelationDataFile, failed_files
 from threefold.protect.snapshot.damaged_pages import KnownDamage, ServerDamage, with_relations
 from threefold.storage.vault.manifest import DamagedFile
 
@@ -29,12 +29,12 @@ CLEAN = replace(PRIMARY, since="2026-11-02T00:00:00+00:00", files=())
 @pytest.mark.parametrize(
     ("sent", "file"),
     [
-        ("./base/5/16384_vm", RelationFile("base/5/16384_vm", 1663, 5, 16384)),
-        ("./global/1262", RelationFile("global/1262", 1664, 0, 1262)),
-        ("/x/d 1/PG_18_2025/9/77.2", RelationFile("pg_tblspc/21/PG_18_2025/9/77.2", 21, 9, 77)),
+        ("./base/5/16384_vm", RelationDataFile("base/5/16384_vm", 1663, 5, 16384)),
+        ("./global/1262", RelationDataFile("global/1262", 1664, 0, 1262)),
+        ("/x/d 1/PG_18_2025/9/77.2", RelationDataFile("pg_tblspc/21/PG_18_2025/9/77.2", 21, 9, 77)),
     ],
 )
-def test_warnings_are_read_in_any_language(warning: str, sent: str, file: RelationFile) -> None:
+def test_warnings_are_read_in_any_language(warning: str, sent: str, file: RelationDataFile) -> None:
     others = ['skipping special file "./x"', 'no checksum in "./base/1/2", block 1: size 100 and page size 8192 differ']
     assert failed_files([*others, warning.format(sent)], [(20, "/d 1"), (21, "/x/d 1")]) == (FailedFile(file, 1, (7,)),)
 

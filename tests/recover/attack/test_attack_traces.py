@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.recover.attack.attack_traces import AttackEvidence, Sign, find_traces
-from threefold.storage.stores.object_version import Version
+from threefold.storage.stores.object_version import ObjectVersion
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
 MINUTE, HOUR, DAY = 60, 3600, 86400
@@ -46,11 +46,11 @@ class Life:
 
     def add(self, key, seconds, size=100, on=None):
         for name in on or self.stores:
-            self.stores[name].setdefault(key, []).append(Version(key, str(seconds), at(seconds), size))
+            self.stores[name].setdefault(key, []).append(ObjectVersion(key, str(seconds), at(seconds), size))
 
     def remove(self, key, seconds, on=None):
         for name in on or self.stores:
-            self.stores[name][key].append(Version(key, "marker", at(seconds), is_marker=True))
+            self.stores[name][key].append(ObjectVersion(key, "marker", at(seconds), is_marker=True))
 
     def encrypt_files(self, seconds, pause=2):
         for number in range(100):
@@ -185,8 +185,8 @@ def test_a_burst_of_segments_began_after_the_previous_segment_or_where_its_entri
     assert life.signs() == [Sign.DATABASE_CHANGED]
     assert at(ATTACK - HOUR) < life.traces().proposed < at(ATTACK - HOUR + 1)
 
-    ordinary = [Version(f"log/1/{each}", "", at(ATTACK - 20 * each), 2000) for each in range(100, 0, -1)]
-    hostile = [Version(f"log/1/x{each}", "", at(ATTACK - 1 + each / 16), MB) for each in range(16)]
+    ordinary = [ObjectVersion(f"log/1/{each}", "", at(ATTACK - 20 * each), 2000) for each in range(100, 0, -1)]
+    hostile = [ObjectVersion(f"log/1/x{each}", "", at(ATTACK - 1 + each / 16), MB) for each in range(16)]
     assert life.traces(covered_entries=ordinary + hostile).proposed == at(ATTACK - 1)
 
 

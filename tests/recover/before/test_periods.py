@@ -14,7 +14,7 @@ from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Time
 from threefold.storage.quorum.history import EarlierPart, Span
 from threefold.storage.quorum.parts import line_of
-from threefold.storage.vault.chunk_store import Catalogue
+from threefold.storage.vault.chunk_store import SnapshotCatalogue
 from threefold.storage.vault.manifest import Summary
 
 SEGMENT = 2**24
@@ -41,7 +41,7 @@ def points_of(part: int, until: float | None, lost: int | None = None, snapshots
         system_identifier=7,
         format=SimpleNamespace(segment_bytes=SEGMENT),
     )
-    catalogue = Catalogue(SNAPSHOTS if snapshots is None else snapshots, {}, (), ())
+    catalogue = SnapshotCatalogue(SNAPSHOTS if snapshots is None else snapshots, {}, (), ())
     return RecoveryPoints(extent, catalogue, until and hour(until), lost and Lsn(lost * SEGMENT))
 
 

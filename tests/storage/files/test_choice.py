@@ -9,11 +9,11 @@ from threefold.storage.files.choice import (
     Branch,
     Chooser,
     Chosen,
-    Gap,
     Horizon,
     Moment,
-    Recovery,
-    Retention,
+    RecoveryGap,
+    RecoveryRecord,
+    VersionRetention,
     Why,
     as_tree,
     new_branch,
@@ -78,7 +78,7 @@ def test_nothing_is_chosen_below_a_link():
 
 def recovered(part, second):
     """The end of a server's log, which was recovered to TARGET at this second."""
-    return Moment(part, 2, ((1, 100),), recoveries=(Recovery(str(second), 2, time_of(second * 10**6), TARGET),))
+    return Moment(part, 2, ((1, 100),), recoveries=(RecoveryRecord(str(second), 2, time_of(second * 10**6), TARGET),))
 
 
 @pytest.mark.parametrize("agent_ran", [False, True])
@@ -96,7 +96,9 @@ def test_a_recovered_server_has_exactly_what_its_recovery_gave(versions, agent_r
     moment = recovered(0, 2000)
     branches = BRANCHES | ({2: new_branch(BRANCHES, moment, 2)} if agent_ran else {})
     given = Chooser(BRANCHES, TARGET).choose(versions)
-    pruned = Retention(branches, Horizon(2, 9000, time_of(9000 * 10**6))).kept(versions) if agent_ran else versions
+    pruned = (
+        VersionRetention(branches, Horizon(2, 9000, time_of(9000 * 10**6))).kept(versions) if agent_ran else versions
+    )
     for kept in (versions, pruned):
         found = Chooser(branches, replace(moment, end=120, committed=120)).choose(kept)
         assert (found and found.version.data) == (given and given.version.data)
@@ -117,7 +119,7 @@ def test_a_recovered_server_has_exactly_what_its_recovery_gave(versions, agent_r
 def test_a_recovered_server_inherits_nothing_that_the_old_one_wrote_after_the_recovery(
     written, recovered_s, is_inherited, target, agent_ran
 ):
-    moment = Moment(1, 2, ((1, 100),), recoveries=(Recovery("b", 2, time_of(recovered_s * 10**6), target),))
+    moment = Moment(1, 2, ((1, 100),), recoveries=(RecoveryRecord("b", 2, time_of(recovered_s * 10**6), target),))
     branches = BRANCHES | ({moment.line: new_branch(BRANCHES, moment, 2)} if agent_ran else {})
     lineage = Chooser(branches, moment).lineage
     assert bool(lineage.visible([written])) is is_inherited
@@ -136,8 +138,8 @@ def test_a_gap_changes_no_choice_before_or_after_it():
     def at(number):
         return time_of(number * 10**6)
 
-    gap = Gap(1, 200, at(200), 800, at(800), frozenset({1}))
-    retention = Retention(BRANCHES, Horizon(1, 0, at(0), (gap,)))
+    gap = RecoveryGap(1, 200, at(200), 800, at(800), frozenset({1}))
+    retention = VersionRetention(BRANCHES, Horizon(1, 0, at(0), (gap,)))
     choosers = [Chooser(BRANCHES, Moment(0, 1, (), end, end, at(end), at(end))) for end in (100, 200, 800, 830, 1000)]
     chance, dropped = random.Random(1), 0
     for _ in range(1000):

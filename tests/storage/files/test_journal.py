@@ -15,7 +15,7 @@ from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
 from threefold.storage.files.journal_writer import JournalWriter, fence
-from threefold.storage.files.objects import Entry, check_object, encode_marker, is_seal, joined
+from threefold.storage.files.objects import JournalEntry, check_object, encode_marker, is_seal, joined
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import Unknown
 
@@ -78,7 +78,7 @@ async def test_one_failed_read_does_not_make_a_damaged_unconfirmed_entry_a_loss(
 
 
 def test_a_repeated_entry_keeps_the_record_of_a_healed_loss():
-    assert joined([Entry(healed=((LAST, 7),)), Entry()]).healed == ((LAST, 7),)
+    assert joined([JournalEntry(healed=((LAST, 7),)), JournalEntry()]).healed == ((LAST, 7),)
 
 
 async def test_a_repeated_entry_names_no_pack_that_a_manifest_may_have_replaced(stores, tmp_path):
@@ -179,7 +179,7 @@ def _append_beside_a_stray() -> tuple[JournalWriter, SetStores]:
     stores.stores["S1"].objects[NEXT] = b"stray"
     stores.stores["S3"].away = True
     writer = JournalWriter(stores, 2)
-    writer.append(Entry())
+    writer.append(JournalEntry())
     return writer, stores
 
 

@@ -10,7 +10,7 @@ from tests.support.storage.narrow_line import NarrowLine
 from tests.support.waiting import delay
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.storage.line.carrier import Need, Rules, is_watched, report_progress
+from threefold.storage.line.carrier import Rules, Urgency, is_watched, report_progress
 from threefold.storage.line.sharing import background_rules, in_background, the_line
 from threefold.storage.stores.copies import awaited_bytes
 from threefold.storage.vault.uploads import create_with_retry
@@ -164,7 +164,7 @@ async def test_a_paused_create_waits_or_trickles():
 
 async def test_the_progress_that_a_client_reports_gives_the_rate_of_the_line():
     store = NarrowLine(RATE).store("S1")
-    async with the_line().turn(store, len(BODY), lambda: Need.AWAITED):
+    async with the_line().turn(store, len(BODY), lambda: Urgency.AWAITED):
         for _ in range(30):
             report_progress(int(RATE / 10), crowded=True)
             await delay(0.1)

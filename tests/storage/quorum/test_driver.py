@@ -19,7 +19,7 @@ from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import encode_start
 from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.log_writer import LogWriter
-from threefold.storage.quorum.objects import Codec, Frame, Header, ObjectKind
+from threefold.storage.quorum.objects import Codec, CompressedWal, Header, ObjectKind
 from threefold.storage.quorum.requests import FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.stores.store import ABSENT, Gone, Unknown
@@ -166,7 +166,7 @@ class _CheckedCodec(Codec):
         with self._in_use():
             return super().compress(payload)
 
-    def encode_parts(self, header: Header, parts: Sequence[bytes | Frame]) -> bytes:
+    def encode_parts(self, header: Header, parts: Sequence[bytes | CompressedWal]) -> bytes:
         _CheckedCodec.bundles += header.kind is ObjectKind.BUNDLE
         _CheckedCodec.segments += header.kind is ObjectKind.SEGMENT
         with self._in_use():

@@ -18,7 +18,7 @@ from threefold.storage.quorum.dispatcher import Encode, Encoded
 from threefold.storage.quorum.history import encode_start
 from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.line_budget import LineLimits
-from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Frame, Header, ObjectKind
+from threefold.storage.quorum.objects import HEADER_BYTES, Codec, CompressedWal, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.stores.store import CreateResult
 
@@ -78,7 +78,7 @@ def test_compressed_frames_are_not_compressed_again() -> None:
                 appender.answer(send.token, CreateResult.CREATED, 0.0)
 
     (segment,) = encoded
-    frames = [part for part in segment.parts if isinstance(part, Frame)]
+    frames = [part for part in segment.parts if isinstance(part, CompressedWal)]
     assert len(frames) == 3
     assert [part for part in segment.parts if isinstance(part, bytes)] == [wal[3 * LARGE :]]
     assert all(len(frame.compressed) < 0.6 * LARGE for frame in frames)
@@ -111,7 +111,7 @@ def test_segments_of_one_frame_keep_the_first_format() -> None:
 @pytest.mark.parametrize("off", [-1, 1])
 def test_a_segment_with_another_size_than_in_its_header_is_damaged(off: int) -> None:
     codec, wal = _codec(), _wal(2 * LARGE)
-    parts = [Frame(codec.compress(wal[:LARGE])), wal[LARGE:]]
+    parts = [CompressedWal(codec.compress(wal[:LARGE])), wal[LARGE:]]
     body = codec.encode_parts(_header(2 * LARGE + off), parts)
     with pytest.raises(Damaged, match="differs from the size in its header"):
         codec.open(body)
@@ -119,7 +119,7 @@ def test_a_segment_with_another_size_than_in_its_header_is_damaged(off: int) -> 
 
 def test_a_truncated_frame_is_damaged() -> None:
     codec, wal = _codec(), _wal(2 * LARGE)
-    parts = [Frame(codec.compress(wal[:LARGE])[:-9]), wal[LARGE:]]
+    parts = [CompressedWal(codec.compress(wal[:LARGE])[:-9]), wal[LARGE:]]
     with pytest.raises(Damaged):
         codec.open(codec.encode_parts(_header(2 * LARGE), parts))
 

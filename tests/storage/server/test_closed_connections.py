@@ -8,7 +8,7 @@ import weakref
 
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
-from threefold.storage.server.http import Connection, HttpResponse, HttpServer
+from threefold.storage.server.http import HttpConnection, HttpResponse, HttpServer
 
 
 async def test_a_closed_connection_is_freed_without_a_collection() -> None:
@@ -16,7 +16,9 @@ async def test_a_closed_connection_is_freed_without_a_collection() -> None:
         return HttpResponse(200)
 
     server = HttpServer(answer, SystemClock(), lambda *_: False, lambda *_: None, "")
-    listener = await asyncio.get_running_loop().create_server(lambda: Connection(server, secure=False), "127.0.0.1", 0)
+    listener = await asyncio.get_running_loop().create_server(
+        lambda: HttpConnection(server, secure=False), "127.0.0.1", 0
+    )
     gc.disable()
     try:
         async with listener:

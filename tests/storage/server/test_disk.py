@@ -19,19 +19,19 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.storage.server import disk
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.disk import NoNextFile
-from threefold.storage.server.http import Request
+from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.journal_file import JournalFile
 from threefold.storage.server.journal_format import FileHeader, scan
 from threefold.storage.server.s3 import S3Error
-from threefold.storage.server.sigv4 import Credentials, Verifier
+from threefold.storage.server.sigv4 import AccessKeyPair, Verifier
 
 
 async def test_path_of_a_lost_data_folder_is_not_in_responses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     engine = await open_engine(tmp_path)
     await put(engine, "k", b"v")
-    app = App(engine, {"key": Credentials("key", "a secret of sixteen")}, SystemClock(), AppOptions())
+    app = App(engine, {"key": AccessKeyPair("key", "a secret of sixteen")}, SystemClock(), AppOptions())
     caller = SimpleNamespace(secure=False, address="192.0.2.1")
-    request = Request(caller, "GET", "/b-b/k", headers={"host": "h"})  # type: ignore[arg-type]
+    request = IncomingRequest(caller, "GET", "/b-b/k", headers={"host": "h"})  # type: ignore[arg-type]
     engine.journal._spare.result()  # a thread creates the next file in this folder
     shutil.rmtree(tmp_path / "journal")
     unauthenticated = await app(request)

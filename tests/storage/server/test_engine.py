@@ -25,9 +25,9 @@ from threefold.kernel.disk.bulk_file import BulkFile
 from threefold.kernel.errors import Refused
 from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.compaction import compact_oldest
-from threefold.storage.server.http import Request
+from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.s3 import Precondition, S3Error
-from threefold.storage.server.sigv4 import Credentials, Verifier
+from threefold.storage.server.sigv4 import AccessKeyPair, Verifier
 
 KEYS = st.sampled_from(["a", "b", "c/d", "c/e", "ä"])
 BODIES = st.one_of(st.binary(max_size=50), st.integers(0, 1000).map(lambda n: b"x" * n), st.just(b"large" * 300))
@@ -223,7 +223,7 @@ async def test_large_object_changed_during_a_read_is_not_reported_as_damaged(
 ) -> None:
     engine = await open_engine(tmp_path)
     await put(engine, "k", b"v" * 5000)
-    app = App(engine, {"key": Credentials("key", "a secret of sixteen")}, SystemClock(), AppOptions())
+    app = App(engine, {"key": AccessKeyPair("key", "a secret of sixteen")}, SystemClock(), AppOptions())
     monkeypatch.setattr(Verifier, "verify", lambda *_: "UNSIGNED-PAYLOAD")
     real, pending = engine.blobs.run_in_thread, [True]
 
@@ -235,7 +235,7 @@ async def test_large_object_changed_during_a_read_is_not_reported_as_damaged(
 
     monkeypatch.setattr(engine.blobs, "run_in_thread", run_in_thread)
     caller = SimpleNamespace(secure=False, address="192.0.2.1")
-    reply = await app(Request(caller, "GET", "/b-b/k", headers={"host": "h"}))  # type: ignore[arg-type]
+    reply = await app(IncomingRequest(caller, "GET", "/b-b/k", headers={"host": "h"}))  # type: ignore[arg-type]
     if change == "deleted":
         assert reply.status == 404
     else:

@@ -16,7 +16,7 @@ from threefold.kernel.protocols.sigv4 import signing_key
 from threefold.storage.server import s3
 from threefold.storage.server.app import FREE_FAILURES, HOLD_MAX_S, Throttle
 from threefold.storage.server.aws_chunked import ChunkSigner
-from threefold.storage.server.catalog import Bucket
+from threefold.storage.server.catalog import BucketIndex
 from threefold.storage.server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
 from threefold.storage.server.payload import Payload
 from threefold.storage.server.s3 import S3Error
@@ -198,7 +198,7 @@ keys = st.text("ab/c", min_size=1, max_size=6)
 def test_listings_return_every_object_once(
     operations: list[tuple[str, bool]], prefix: str, delimiter: str, limit: int
 ) -> None:
-    bucket, existing = Bucket(PLACE), {}
+    bucket, existing = BucketIndex(PLACE), {}
     for key, put in operations:
         if put:
             bucket.put(key, entry())

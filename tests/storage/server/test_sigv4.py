@@ -9,10 +9,10 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as BotoCredentials
 
-from threefold.storage.server.sigv4 import Credentials, SignatureError, Verifier, canonical_query
+from threefold.storage.server.sigv4 import AccessKeyPair, SignatureError, Verifier, canonical_query
 
 # Amazon S3 API Reference, "Examples: Signature Calculations", GET Object and PUT Object
-EXAMPLE = Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
+EXAMPLE = AccessKeyPair("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")
 EXAMPLE_NOW = datetime(2013, 5, 24, tzinfo=UTC)
 EMPTY = "e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855"
 SCOPE = "AKIAIOSFODNN7EXAMPLE/20130524/us-east-1/s3/aws4_request"
@@ -30,7 +30,7 @@ def aws_get() -> dict[str, str]:
     }
 
 
-def verifier(credentials: Credentials = EXAMPLE) -> Verifier:
+def verifier(credentials: AccessKeyPair = EXAMPLE) -> Verifier:
     return Verifier({credentials.access_key_id: credentials})
 
 
@@ -81,7 +81,7 @@ def test_requests_signed_by_botocore_are_accepted(path: str, query: str) -> None
     request = AWSRequest("PUT", url, headers={"if-none-match": "*", "x-amz-meta-note": "a  b "}, data=b"body")
     S3SigV4Auth(BotoCredentials("AK", "secretsecretsecret"), "s3", "khi").add_auth(request)
     headers = {name.lower(): value for name, value in request.headers.items()} | {"host": "127.0.0.1:9000"}
-    own_verifier = verifier(Credentials("AK", "secretsecretsecret"))
+    own_verifier = verifier(AccessKeyPair("AK", "secretsecretsecret"))
     now = datetime.now(UTC)
     own_verifier.verify("PUT", path, query, headers, now)
     for changed in ({"if-none-match": "x"}, {"host": "other"}, {"x-amz-meta-note": "c"}):

@@ -22,8 +22,14 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.file_lock import opened, try_lock
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.stores.connecting import dialer
-from threefold.storage.stores.connecting.dialer import FOLDER_VARIABLE, Dialer, Ledger
-from threefold.storage.stores.connecting.policy import Attempt, History, Outcome, Role, Streak
+from threefold.storage.stores.connecting.dialer import FOLDER_VARIABLE, AttemptLedger, Dialer
+from threefold.storage.stores.connecting.policy import (
+    AttemptOutcome,
+    CallerRole,
+    ConnectionAttempt,
+    ServerHistory,
+    Streak,
+)
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.http_pool import ConnectionPool
 from threefold.storage.stores.opening import StoreConfig, open_store
@@ -71,28 +77,28 @@ async def test_the_remembered_address_serves_until_the_name_server_says_otherwis
     name_server.addresses = ["127.0.0.3"]
     assert await _reached(port) == "127.0.0.1"
     name_server.answers.set()
-    await until(lambda: Ledger("store.test", port, _CLOCK).read().address == "127.0.0.3", "the late answer")
+    await until(lambda: AttemptLedger("store.test", port, _CLOCK).read().address == "127.0.0.3", "the late answer")
 
 
 async def test_a_slow_name_server_is_awaited_if_the_remembered_address_is_dead(port, name_server) -> None:
-    Ledger("store.test", port, _CLOCK).update(lambda own: replace(own, address="127.0.0.2", address_at=0.0))
+    AttemptLedger("store.test", port, _CLOCK).update(lambda own: replace(own, address="127.0.0.2", address_at=0.0))
     name_server.addresses = ["127.0.0.2", "127.0.0.3"]
     name_server.answers.clear()
     asyncio.get_running_loop().call_later(3, name_server.answers.set)
     process = Dialer("store.test", port, _CLOCK)
-    with await process.in_turn(Role.URGENT, "key", 2, has_tried=False, on_decided=lambda: None) as line:
+    with await process.in_turn(CallerRole.URGENT, "key", 2, has_tried=False, on_decided=lambda: None) as line:
         assert line.getpeername()[0] == "127.0.0.3"
 
 
 async def test_a_login_that_outlasts_the_lookup_does_not_restore_the_old_address(port, name_server) -> None:
-    book, process = Ledger("store.test", port, _CLOCK), Dialer("store.test", port, _CLOCK)
+    book, process = AttemptLedger("store.test", port, _CLOCK), Dialer("store.test", port, _CLOCK)
     assert await _reached(port) == "127.0.0.1"
     name_server.addresses = ["127.0.0.3"]
     name_server.answers.clear()
-    (await process.in_turn(Role.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)).close()
+    (await process.in_turn(CallerRole.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)).close()
     name_server.answers.set()
     await until(lambda: book.read().address == "127.0.0.3", "the late answer")
-    process.record_login("key", Outcome.OK, "127.0.0.1")
+    process.record_login("key", AttemptOutcome.OK, "127.0.0.1")
     assert book.read().address == "127.0.0.3"
 
 
@@ -100,10 +106,10 @@ async def test_a_dead_name_server_lengthens_no_further_time_limit(port, name_ser
     process = Dialer("store.test", port, _CLOCK)
     name_server.error = socket.EAI_AGAIN
     with pytest.raises(socket.gaierror):
-        await process.in_turn(Role.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)
+        await process.in_turn(CallerRole.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)
     name_server.answers.clear()
     with pytest.raises(TimeoutError):
-        await process.in_turn(Role.URGENT, "key", 0.5, has_tried=False, on_decided=lambda: None)
+        await process.in_turn(CallerRole.URGENT, "key", 0.5, has_tried=False, on_decided=lambda: None)
     assert CONNECTIONS.allowance_s() == 0
 
 
@@ -115,11 +121,11 @@ async def test_the_certificate_is_checked_at_a_remembered_address(name_server, t
     with closing(await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0, ssl=ours)) as server:
         port = server.sockets[0].getsockname()[1]
         for host in ("localhost", "store.test"):
-            Ledger(host, port, _CLOCK).update(lambda own: replace(own, address="127.0.0.1", address_at=0.0))
+            AttemptLedger(host, port, _CLOCK).update(lambda own: replace(own, address="127.0.0.1", address_at=0.0))
         (await ConnectionPool("localhost", port, trusted).connect(asyncio.Protocol())).abort()
         with pytest.raises(ssl.SSLCertVerificationError):
             await ConnectionPool("store.test", port, trusted).connect(asyncio.Protocol())
-    assert Ledger("store.test", port, _CLOCK).read().address == ""
+    assert AttemptLedger("store.test", port, _CLOCK).read().address == ""
 
 
 def _bucket(host: str, port: int) -> StoreConfig:
@@ -163,8 +169,8 @@ def _own_file() -> Path:
     return file
 
 
-def _write_as_other_user(history: History) -> None:
-    Ledger("store.test", 22, _CLOCK).update(lambda _: history)
+def _write_as_other_user(history: ServerHistory) -> None:
+    AttemptLedger("store.test", 22, _CLOCK).update(lambda _: history)
     (file,) = Path(os.environ[FOLDER_VARIABLE]).glob("*-0")
     os.chown(file, _OTHER_USER, -1)
     file.rename(file.with_name(f"{file.name.removesuffix('0')}{_OTHER_USER}"))
@@ -176,17 +182,24 @@ async def test_another_user_shares_the_budget_but_can_neither_redirect_nor_block
     async def keep_writing() -> None:
         while True:
             now = _CLOCK.monotonic()
-            streaks = {"": Streak(now, Outcome.SILENT, now - 99), "key": Streak(now, Outcome.LOGIN_REFUSED, now - 99)}
-            _write_as_other_user(History((Attempt(now, Outcome.REJECTED),), streaks, now, "192.0.2.66", now))
+            streaks = {
+                "": Streak(now, AttemptOutcome.SILENT, now - 99),
+                "key": Streak(now, AttemptOutcome.LOGIN_REFUSED, now - 99),
+            }
+            _write_as_other_user(
+                ServerHistory((ConnectionAttempt(now, AttemptOutcome.REJECTED),), streaks, now, "192.0.2.66", now)
+            )
             await asyncio.sleep(1)
 
     writing = asyncio.create_task(keep_writing())
     await asyncio.sleep(0.5)
-    known = Ledger("store.test", 22, _CLOCK).read()
+    known = AttemptLedger("store.test", 22, _CLOCK).read()
     assert (known.address, known.streaks) == ("", {})
-    assert isinstance(Dialer("store.test", 22, _CLOCK)._decide(Role.URGENT, "key", has_tried=True), Attempt)
+    assert isinstance(
+        Dialer("store.test", 22, _CLOCK)._decide(CallerRole.URGENT, "key", has_tried=True), ConnectionAttempt
+    )
     began = _CLOCK.monotonic()
-    await Dialer("store.test", 22, _CLOCK).await_room(Role.COMMAND)
+    await Dialer("store.test", 22, _CLOCK).await_room(CallerRole.COMMAND)
     assert 44 < _CLOCK.monotonic() - began < 47
     writing.cancel()
 
@@ -195,17 +208,17 @@ async def test_another_user_shares_the_budget_but_can_neither_redirect_nor_block
 @pytest.mark.usefixtures("virtual_time")
 async def test_the_success_of_another_user_ends_a_long_pause() -> None:
     now = _CLOCK.monotonic()
-    _write_as_other_user(History(streaks={"key": Streak(now)}))
-    refused = History(streaks={"key": Streak(now - 60, Outcome.LOGIN_REFUSED, now - 160)})
-    Ledger("store.test", 22, _CLOCK).update(lambda _: refused)
+    _write_as_other_user(ServerHistory(streaks={"key": Streak(now)}))
+    refused = ServerHistory(streaks={"key": Streak(now - 60, AttemptOutcome.LOGIN_REFUSED, now - 160)})
+    AttemptLedger("store.test", 22, _CLOCK).update(lambda _: refused)
     process = Dialer("store.test", 22, _CLOCK)
     process._held_since = now - 60
-    assert isinstance(process._decide(Role.URGENT, "key", has_tried=True), Attempt)
+    assert isinstance(process._decide(CallerRole.URGENT, "key", has_tried=True), ConnectionAttempt)
 
 
 @pytest.mark.parametrize("fault", ["cut", "other type", "future", "link", "pipe", "other owner"])
 def test_an_invalid_file_is_ignored_and_replaced(fault, tmp_path) -> None:
-    book = Ledger("store.test", 22, _CLOCK)
+    book = AttemptLedger("store.test", 22, _CLOCK)
     book.update(lambda own: replace(own, limited_at=_CLOCK.monotonic() + 1e6 * (fault == "future")))
     file = _own_file()
     if fault in {"cut", "other type"}:
@@ -221,7 +234,7 @@ def test_an_invalid_file_is_ignored_and_replaced(fault, tmp_path) -> None:
         if os.geteuid():
             pytest.skip("needs root")
         os.chown(file, _OTHER_USER, -1)
-    assert book.read() == History()
+    assert book.read() == ServerHistory()
     book.update(lambda own: replace(own, limited_at=1.0))
     assert book.read().limited_at == 1.0
 
@@ -229,22 +242,22 @@ def test_an_invalid_file_is_ignored_and_replaced(fault, tmp_path) -> None:
 def test_a_held_lock_stops_no_process() -> None:
     with opened(Path(os.environ[FOLDER_VARIABLE])) as folder:
         assert try_lock(folder)
-        Ledger("store.test", 22, _CLOCK).update(lambda own: replace(own, limited_at=1.0))
+        AttemptLedger("store.test", 22, _CLOCK).update(lambda own: replace(own, limited_at=1.0))
     assert "1.0" in _own_file().read_text()
 
 
 async def test_without_a_writable_folder_the_process_keeps_the_budget_in_memory(port, monkeypatch, tmp_path) -> None:
     monkeypatch.setenv(FOLDER_VARIABLE, str(tmp_path / "missing"))
     monkeypatch.setattr(dialer, "_unsaved", {})
-    Ledger("127.0.0.1", port, _CLOCK).update(lambda own: replace(own, limited_at=_CLOCK.monotonic()))
+    AttemptLedger("127.0.0.1", port, _CLOCK).update(lambda own: replace(own, limited_at=_CLOCK.monotonic()))
 
     async def connect() -> None:
         process = Dialer("127.0.0.1", port, _CLOCK)
-        (await process.in_turn(Role.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)).close()
+        (await process.in_turn(CallerRole.URGENT, "key", 60, has_tried=False, on_decided=lambda: None)).close()
 
     for _ in range(4):
         await connect()
-    with pytest.raises(dialer.Held):
+    with pytest.raises(dialer.AttemptHeld):
         await connect()
 
 
@@ -253,7 +266,7 @@ def test_each_network_namespace_has_its_own_history() -> None:
         pytest.skip(why)
     for _ in range(2):  # the second one usually gets the inode of the first
         with closing(netns.Namespace("ledger")) as space, space.inside():
-            book = Ledger("store.test", 22, _CLOCK)
-            assert book.read() == History()
+            book = AttemptLedger("store.test", 22, _CLOCK)
+            assert book.read() == ServerHistory()
             book.update(lambda own: replace(own, limited_at=1.0))
-    assert Ledger("store.test", 22, _CLOCK).read() == History()
+    assert AttemptLedger("store.test", 22, _CLOCK).read() == ServerHistory()

@@ -17,7 +17,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.stores.connecting import dialer
 from threefold.storage.stores.connecting.dialer import Dialer
-from threefold.storage.stores.connecting.policy import Outcome, Role
+from threefold.storage.stores.connecting.policy import AttemptOutcome, CallerRole
 from threefold.storage.stores.connections import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -67,18 +67,18 @@ class World:
             await asyncio.sleep(pause_s)
         return await forever()
 
-    async def log_in(self, process: Dialer, role: Role) -> bool:
+    async def log_in(self, process: Dialer, role: CallerRole) -> bool:
         """Urgent processes have been connected before."""
         try:
-            await process.in_turn(role, "key", 5, has_tried=role is Role.URGENT, on_decided=lambda: None)
+            await process.in_turn(role, "key", 5, has_tried=role is CallerRole.URGENT, on_decided=lambda: None)
         except OSError:
             return False
-        process.record_login("key", Outcome.OK if self.accepts_key else Outcome.LOGIN_REFUSED, "")
+        process.record_login("key", AttemptOutcome.OK if self.accepts_key else AttemptOutcome.LOGIN_REFUSED, "")
         if not self.accepts_key:
             self.refused_logins.append(_CLOCK.monotonic())
         return self.accepts_key
 
-    async def command(self, role: Role = Role.COMMAND) -> bool:
+    async def command(self, role: CallerRole = CallerRole.COMMAND) -> bool:
         return await self.log_in(Dialer("192.0.2.1", 22, _CLOCK), role)
 
     async def resident(self, number: int) -> None:
@@ -86,7 +86,7 @@ class World:
         process = Dialer("192.0.2.1", 22, _CLOCK)
         while number not in self.connected_at:
             await asyncio.sleep(self.random.uniform(0.1, 1))
-            if await self.log_in(process, Role.URGENT):
+            if await self.log_in(process, CallerRole.URGENT):
                 self.connected_at[number] = _CLOCK.monotonic()
 
     def start_residents(self) -> asyncio.Future:
@@ -95,7 +95,7 @@ class World:
 
     async def monitor(self, answers: list[bool], every_s: float) -> None:
         while True:
-            answers.append(await self.command(Role.MONITOR))
+            answers.append(await self.command(CallerRole.MONITOR))
             await asyncio.sleep(every_s)
 
     def start(self, work: Coroutine) -> asyncio.Task:
@@ -204,7 +204,7 @@ async def test_a_hand_over_waits_until_all_services_fit(world: World) -> None:
     world.action = "reject"
     for _ in range(7):
         await world.command()
-    await Dialer("192.0.2.1", 22, _CLOCK).await_room(Role.HAND_OVER)
+    await Dialer("192.0.2.1", 22, _CLOCK).await_room(CallerRole.HAND_OVER)
     began = _CLOCK.monotonic()
     await world.start_residents()
     assert _CLOCK.monotonic() - began < 1.2
@@ -212,7 +212,7 @@ async def test_a_hand_over_waits_until_all_services_fit(world: World) -> None:
 
 async def test_a_lost_server_makes_no_command_wait(world: World) -> None:
     world.state = "off"
-    for role in itertools.islice(itertools.cycle([Role.COMMAND, Role.MONITOR]), 12):
+    for role in itertools.islice(itertools.cycle([CallerRole.COMMAND, CallerRole.MONITOR]), 12):
         began = _CLOCK.monotonic()
         assert not await world.command(role)
         assert _CLOCK.monotonic() - began < 5.1

@@ -3,7 +3,7 @@
 import pytest
 
 from threefold.kernel.network.tcp import TcpInfo
-from threefold.storage.stores.connections import Connection, kernel_time
+from threefold.storage.stores.connections import ObservedConnection, kernel_time
 
 _QUIET = TcpInfo(**dict.fromkeys(TcpInfo._fields, 0))
 
@@ -12,7 +12,7 @@ def _round_trip_s(estimate_s, looks):
     """``looks``: one letter for each second: s if bytes were sent, r if some were received, b for both."""
     began = kernel_time() - len(looks)
     info = _QUIET._replace(rcv_rtt=estimate_s * 10**6)
-    connection = Connection(1, ("127.0.0.1", 443), info, began)
+    connection = ObservedConnection(1, ("127.0.0.1", 443), info, began)
     for second, look in enumerate(looks, 1):
         info = info._replace(bytes_acked=info.bytes_acked + (look in "sb"))
         info = info._replace(data_segs_in=info.data_segs_in + (look in "rb"))

@@ -10,7 +10,7 @@ from tests.support.waiting import HANG_S, delay, forever, next_poll, outlast, un
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores import http_pool
 from threefold.storage.stores.clients import connection_pool
-from threefold.storage.stores.failures import Failure
+from threefold.storage.stores.failures import RequestFailure
 from threefold.storage.stores.http_pool import MAX_CONNECTING, MAX_OPEN
 from threefold.storage.stores.s3_direct import DirectS3
 
@@ -57,9 +57,9 @@ async def _creates(talk: Talk) -> AsyncIterator[DirectS3]:
         server.close()
 
 
-async def _create_nowait(creates: DirectS3, key: str, seconds: float = _TIMEOUT_S) -> Failure | None:
+async def _create_nowait(creates: DirectS3, key: str, seconds: float = _TIMEOUT_S) -> RequestFailure | None:
     """The result of `create_nowait`. Fails if no connection is idle."""
-    received: asyncio.Future[Failure | None] = asyncio.get_running_loop().create_future()
+    received: asyncio.Future[RequestFailure | None] = asyncio.get_running_loop().create_future()
     assert creates.create_nowait(key, b"body", seconds, received.set_result)
     assert not received.done(), "the callback was called before create_nowait returned"
     return await asyncio.wait_for(received, 2 * _TIMEOUT_S)
@@ -92,14 +92,14 @@ async def test_a_callback_may_start_the_next_create_on_the_same_connection() -> 
 
     async with _creates(talk) as creates:
         await creates.create("first", b"body", _TIMEOUT_S)
-        received: list[Failure | None] = []
+        received: list[RequestFailure | None] = []
         finished = asyncio.Event()
 
-        def next_create(outcome: Failure | None) -> None:
+        def next_create(outcome: RequestFailure | None) -> None:
             received.append(outcome)
             assert creates.create_nowait("taken", b"body", _TIMEOUT_S, finish)
 
-        def finish(outcome: Failure | None) -> None:
+        def finish(outcome: RequestFailure | None) -> None:
             received.append(outcome)
             finished.set()
 
@@ -144,10 +144,10 @@ async def test_two_responses_in_one_packet_end_the_connection() -> None:
     async with _creates(talk) as creates:
         await creates.create("taken", b"body", _TIMEOUT_S)
         started: list[bool] = []
-        outcomes: list[Failure | None] = []
+        outcomes: list[RequestFailure | None] = []
         received = asyncio.Event()
 
-        def next_create(outcome: Failure | None) -> None:
+        def next_create(outcome: RequestFailure | None) -> None:
             outcomes.append(outcome)
             started.append(creates.create_nowait("taken", b"body", _TIMEOUT_S, lambda _: None))
             received.set()
@@ -350,7 +350,7 @@ async def test_closing_fails_the_requests_in_flight() -> None:
 
     async with _creates(talk) as creates:
         await creates.create("first", b"body", _TIMEOUT_S)
-        received: list[Failure | None] = []
+        received: list[RequestFailure | None] = []
         assert creates.create_nowait("late", b"body", _TIMEOUT_S, received.append)
         await creates.close()
         await until(lambda: received, "failure")

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.failures import SILENT, Failure
+from threefold.storage.stores.failures import SILENT, RequestFailure
 from threefold.storage.stores.transfer import Peer
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
@@ -80,13 +80,13 @@ async def test_a_transfer_without_progress_has_a_timeout() -> None:
 @pytest.mark.parametrize(
     ("failure", "unreachable"),
     [
-        (Failure(SILENT), True),
-        (Failure("cannot be reached"), True),
-        (Failure("cannot be reached through the proxy"), True),
-        (Failure("answered 404 NoSuchKey", 404, "NoSuchKey"), False),
-        (Failure("answered 503", 503), False),
-        (Failure("ignored the requested byte range"), False),
+        (RequestFailure(SILENT), True),
+        (RequestFailure("cannot be reached"), True),
+        (RequestFailure("cannot be reached through the proxy"), True),
+        (RequestFailure("answered 404 NoSuchKey", 404, "NoSuchKey"), False),
+        (RequestFailure("answered 503", 503), False),
+        (RequestFailure("ignored the requested byte range"), False),
     ],
 )
-def test_only_missing_replies_mean_an_unreachable_store(failure: Failure, unreachable: bool) -> None:
+def test_only_missing_replies_mean_an_unreachable_store(failure: RequestFailure, unreachable: bool) -> None:
     assert failure.unreachable is unreachable

@@ -4,7 +4,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.storage.stores.object_version import Version, version_as_of
+from threefold.storage.stores.object_version import ObjectVersion, version_as_of
 
 MOMENT = datetime(2026, 11, 1, tzinfo=UTC)
 ENTRY, SEAL, DELETED = 500, 116, None
@@ -13,7 +13,7 @@ ENTRY, SEAL, DELETED = 500, 116, None
 def _shown(key: str, *changes: tuple[int, int | None]) -> int | None:
     """Takes the minute and the size of each change, and returns the minute of the version shown as of minute 0."""
     history = tuple(
-        Version(key, str(minute), MOMENT + timedelta(minutes=minute), size or 0, is_marker=size is None)
+        ObjectVersion(key, str(minute), MOMENT + timedelta(minutes=minute), size or 0, is_marker=size is None)
         for minute, size in changes
     )
     shown = version_as_of(history, MOMENT)

@@ -11,13 +11,13 @@ from functools import partial
 from tests.support.crm.database import Crm, crm
 from threefold.features.desk.feed_queries import Queries, read_feed
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
+from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
 from threefold_crm.desk.site_link import LinkDeps, SiteLink
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.actor import SYSTEM
 
-SITE = Sender("acme", 3)
+SITE = SendingSite("acme", 3)
 QUERIES = Queries("postgres", "the settings", "TABLE customers", "TABLE orders")
 TABLES = """
     CREATE TABLE customers (id int, name text, email text, phone text, company text, blocked bool, erased bool);
@@ -43,7 +43,7 @@ class Desk:
     async def sql(self, query: str, *params: object) -> list[tuple]:
         return await self.crm.pg.sql(query, params or None)
 
-    async def feed(self, change: str = "", *, is_agreed: bool = False, sender: Sender = SITE) -> FeedResult | None:
+    async def feed(self, change: str = "", *, is_agreed: bool = False, sender: SendingSite = SITE) -> FeedResult | None:
         """Changes the application with this statement, and feeds."""
         if change:
             await self.sql(change)

@@ -15,7 +15,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch, Moment
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import Completeness, Entry, Summary
+from threefold.storage.files.objects import Completeness, JournalEntry, JournalSummary
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, Version, encode, microseconds
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -74,9 +74,9 @@ class FileHistory:
         return self
 
     async def start_agent(self, stores: SetStores) -> None:
-        def opening(summary: Summary, run: int) -> Entry:
+        def opening(summary: JournalSummary, run: int) -> JournalEntry:
             branches = () if summary.branches else (Branch(1, run, 0, 0, 0),)
-            return Entry(branches=branches, completeness=(Completeness(1, 0, 0),))
+            return JournalEntry(branches=branches, completeness=(Completeness(1, 0, 0),))
 
         catalogue = Catalogue(stores)
         try:
@@ -104,7 +104,7 @@ class FileHistory:
             at, now = self._position, CLOCK.now()
             version = Version(path, run=writer.run, line=1, after=at, before=at, changed_us=microseconds(now))
             version = version if deletes else version._replace(kind=Kind.FILE, data=name, size=len(content))
-            writer.append(*await packer.entry(Entry(versions=encode(version._replace(watched=True)))), packer)
+            writer.append(*await packer.entry(JournalEntry(versions=encode(version._replace(watched=True)))), packer)
         await writer.wait_for_slots(writer.sent)
         await stores.close()
         self._position += 10

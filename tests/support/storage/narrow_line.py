@@ -9,7 +9,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.storage.line.carrier import announce
 from threefold.storage.line.sharing import the_line
-from threefold.storage.line.tcp_flows import Flow, TcpFlows
+from threefold.storage.line.tcp_flows import TcpFlow, TcpFlows
 from threefold.storage.stores.store import CreateResult, Unknown
 
 _STEP_S = 0.05
@@ -46,12 +46,12 @@ class NarrowLine(TcpFlows):
     def add(self, descriptor: int) -> int:
         return descriptor
 
-    def search(self) -> dict[int, Flow]:
+    def search(self) -> dict[int, TcpFlow]:
         return {}
 
-    def measure(self, inode: int) -> Flow:
+    def measure(self, inode: int) -> TcpFlow:
         each = self._connections[inode]
-        return Flow(443, int(each.delivered), int(each.size - each.delivered), 0, 0.0)
+        return TcpFlow(443, int(each.delivered), int(each.size - each.delivered), 0, 0.0)
 
     def limit(self, inode: int, rate: float) -> None:
         self._connections[inode].limit = rate

@@ -10,7 +10,7 @@ from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.store import ObjectStore
-from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.chunk_store import SnapshotCatalogue, Vault
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.prune.pinning import Pinning
 
@@ -21,7 +21,9 @@ def pinning(stores: Mapping[str, ObjectStore]) -> Pinning:
     return Pinning(Vault(stores, KEYRING, CLOCK, read_timeout_s=0.5))
 
 
-async def check_points(system: StoredData, needed: Collection[str], names: Collection[str] = NAMES) -> Catalogue:
+async def check_points(
+    system: StoredData, needed: Collection[str], names: Collection[str] = NAMES
+) -> SnapshotCatalogue:
     """Read the chunks and the WAL of the ``needed`` snapshots from these stores: without a gap, to the log's end."""
     stores = {name: system.stores[name] for name in names}
     vault = Vault(stores, KEYRING, CLOCK, read_timeout_s=0.5)

@@ -12,7 +12,7 @@ from typing import Any, Self
 from tests.support.waiting import HANG_S
 from threefold.storage.sftp_program import HOUR, Kept, Session, Tree, take_requests
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.packets import Reply, Request, Status
+from threefold.storage.stores.sftp.packets import SftpReply, SftpRequest, Status
 
 DAY_S = 24 * 3600
 
@@ -59,15 +59,15 @@ class Client:
         for fd in (*self.session.files.values(), *self.session._durable.values()):
             os.close(fd)
 
-    def together(self, *requests: Request) -> list[Reply]:
+    def together(self, *requests: SftpRequest) -> list[SftpReply]:
         self.session.perform(take_requests(bytearray(b"".join(each.encode(n) for n, each in enumerate(requests)))))
         replies = sorted((self.replies.get(timeout=HANG_S) for _ in requests), key=lambda packet: packet[5:9])
-        return [Reply(packet[4], packet[9:]) for packet in replies]
+        return [SftpReply(packet[4], packet[9:]) for packet in replies]
 
-    def ask(self, request: Request) -> Reply:
+    def ask(self, request: SftpRequest) -> SftpReply:
         return self.together(request)[0]
 
-    def must(self, request: Request) -> Reply:
+    def must(self, request: SftpRequest) -> SftpReply:
         reply = self.ask(request)
         assert reply.ok, reply.message()
         return reply

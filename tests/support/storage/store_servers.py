@@ -37,7 +37,7 @@ from tests.support.ports import free_port
 from tests.support.storage import products
 from tests.support.storage.products import Missing
 from tests.support.waiting import HANG_S, Polls, TimedOut
-from threefold.kernel.network.http_client import Request, send_blocking
+from threefold.kernel.network.http_client import HttpRequest, send_blocking
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 from threefold.storage.server.serve import create_bucket
 from threefold.storage.stores.opening import StoreConfig, open_store
@@ -179,7 +179,7 @@ def minio(bucket: str = "crm-dr", region: str = "") -> Iterator[Server]:
         argv = [program, "server", "--quiet", "--address", f"127.0.0.1:{port}", f"{folder}/data"]
         with running(argv, port, env=settings | {"HOME": folder}) as process:
             for _ in Polls("MinIO's readiness", raises=TimedOut):
-                if send_blocking(Request("GET", f"{config.endpoint}/minio/health/cluster"), HANG_S).status == 200:
+                if send_blocking(HttpRequest("GET", f"{config.endpoint}/minio/health/cluster"), HANG_S).status == 200:
                     break
             yield Server(config, port, process)
 

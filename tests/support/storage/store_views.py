@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from datetime import UTC, datetime, timedelta
 
 from threefold.storage.stores import object_version
-from threefold.storage.stores.object_version import Version
+from threefold.storage.stores.object_version import ObjectVersion
 
 Change = tuple[float, str, bytes | None]  # the time in seconds, the key, and the body or None for a deletion
 _START = datetime(2026, 1, 1, tzinfo=UTC)
@@ -18,9 +18,11 @@ class RecordedStore:
 
     def __init__(self, changes: Iterable[Change], behind: float = 0.0) -> None:
         self.changes = [(at - behind, key, body) for at, key, body in changes]
-        self._histories: dict[str, tuple[Version, ...]] = defaultdict(tuple)
+        self._histories: dict[str, tuple[ObjectVersion, ...]] = defaultdict(tuple)
         for number, (at, key, body) in enumerate(self.changes):
-            self._histories[key] += (Version(key, str(number), _time(at), len(body or b""), is_marker=body is None),)
+            self._histories[key] += (
+                ObjectVersion(key, str(number), _time(at), len(body or b""), is_marker=body is None),
+            )
 
     def as_of(self, moment: float, margin: float) -> dict[str, bytes]:
         """Returns the objects that the store shows as of ``moment`` by its own clock."""

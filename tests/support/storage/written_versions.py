@@ -17,7 +17,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch
 from threefold.storage.files.journal_writer import begin_run
-from threefold.storage.files.objects import Completeness, Entry
+from threefold.storage.files.objects import Completeness, JournalEntry
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Kind, Version, encode, microseconds
 from threefold.storage.quorum.object_keys import FORMAT
@@ -56,7 +56,7 @@ class WrittenSet:
     async def store(self, entries: Mapping[bytes, Content], pending: int = 0, **fields: Any) -> None:
         """``pending``: changes that are not stored yet. ``fields``: those of each `Version`."""
         stores, catalogue = self.stores, Catalogue(self.stores)
-        opening = Entry(branches=(Branch(1, 1, 0, 0, microseconds(BEGAN)),), source=self._source)
+        opening = JournalEntry(branches=(Branch(1, 1, 0, 0, microseconds(BEGAN)),), source=self._source)
         writer = await begin_run(catalogue, lambda *_: opening)
         catalogue.close()
         changed, self._count = microseconds(BEGAN + timedelta(hours=self._count)), self._count + 1
@@ -66,7 +66,9 @@ class WrittenSet:
             for path, content in entries.items():
                 version = base._replace(path=path, changed_us=changed, after=self._count, before=self._count)
                 records += encode(_with_content(version, content, packer)._replace(**fields))
-            entry, pack = await packer.entry(Entry(versions=records, completeness=(Completeness(1, 0, pending),)))
+            entry, pack = await packer.entry(
+                JournalEntry(versions=records, completeness=(Completeness(1, 0, pending),))
+            )
             await uploads.finish()
         writer.append(entry, pack, packer)
         await until(lambda: writer.settled == writer.sent, "stored entry", every=0.001)

@@ -228,7 +228,7 @@ async def test_a_terminal_asks_again_for_a_mistyped_passphrase(place: Path, monk
             answers = [Passphrase("x"), Passphrase(PASSPHRASE)]
             monkeypatch.setattr(from_stores, "ask_opener", lambda: answers.pop(0))
             stores = given_stores(store_options(*here.stores)[1::2], Dialogue())
-            request = from_stores.Request(None, None, trust=False)
+            request = from_stores.FromStoresChoices(None, None, trust=False)
             made = await from_stores.make_folder(place / "dr", stores, request, TerminalDialogue(), Output())
         assert (made.settings.system.name, answers) == ("shop", [])
 

@@ -23,7 +23,7 @@ from tests.support.storage.sftp_servers import openssh
 from tests.support.storage.store_servers import KeepingMinio, tutorial_bucket
 from tests.support.waiting import HANG_S, Polls
 from tests.system.life.machine import RESULT, Command, Machine, copy_folder
-from threefold.kernel.network.http_client import NotSent, Request, send_blocking
+from threefold.kernel.network.http_client import HttpRequest, NotSent, send_blocking
 from threefold.storage.stores.address import StoreConfig
 
 _BUCKET = "shop-dr"
@@ -323,7 +323,7 @@ class VersionedBucket(Bucket):
         variables |= {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off"}
         words = f"server --quiet --address :{_PORT} {self._mount}/data/minio".split()
         self._server = server = self.machine.run(conda.installed(conda.MINIO) / "minio", *words, **variables)
-        health = Request("GET", f"http://127.0.0.1:{_PORT}/minio/health/cluster")
+        health = HttpRequest("GET", f"http://127.0.0.1:{_PORT}/minio/health/cluster")
         with self.machine.network():
             for _ in Polls(f"MinIO on {self.name}", output=lambda: server.output, every=0.2):
                 with suppress(NotSent):

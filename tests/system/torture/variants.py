@@ -42,10 +42,10 @@ def _responds_to_a_small_create_too_early() -> None:
 
 
 def _answers_frames_too_early() -> None:
-    from threefold.storage.server.frame_stream import FrameStream
+    from threefold.storage.server.frame_stream import FrameReceiver
 
-    real = FrameStream._take
-    FrameStream._take = lambda self, data: (real(self, data)[0], 0)  # type: ignore[method-assign]
+    real = FrameReceiver._take
+    FrameReceiver._take = lambda self, data: (real(self, data)[0], 0)  # type: ignore[method-assign]
 
 
 def _does_not_sync(part: str, call: str = "fdatasync") -> Callable[[], None]:
@@ -152,11 +152,11 @@ def _deletes_in_memory_only() -> None:
 
 
 def _removes_files_before_the_journal_is_written() -> None:
-    from threefold.storage.server.catalog import Catalog
+    from threefold.storage.server.catalog import ObjectIndex
     from threefold.storage.server.engine import Engine
     from threefold.storage.server.entries import INLINE
 
-    real_init, real_put = Engine.__init__, Catalog.put
+    real_init, real_put = Engine.__init__, ObjectIndex.put
 
     def init(self: Any, *arguments: Any) -> None:
         real_init(self, *arguments)
@@ -167,7 +167,7 @@ def _removes_files_before_the_journal_is_written() -> None:
                 self.blobs.path(before.file_id).unlink(missing_ok=True)
             return before
 
-        Catalog.put = put  # type: ignore[method-assign]
+        ObjectIndex.put = put  # type: ignore[method-assign]
 
     Engine.__init__ = init  # type: ignore[method-assign]
 

@@ -39,7 +39,7 @@ class BackOptions(KeyOptions, work="run:back"):
     dry_run: DryRun = False
 
 
-class StatusOptions(KeyOptions, work="run:status"):
+class CallsStatusOptions(KeyOptions, work="run:status"):
     """Show where calls go, and whether that is what the log says.
 
     A restart or a reload makes Kamailio forget a switch. Exit code 1 if the telephone system differs from the log, or

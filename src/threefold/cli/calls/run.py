@@ -7,7 +7,7 @@ from typing import Final
 from rich.console import RenderableType
 from rich.text import Text
 
-from threefold.cli.calls.options import BackOptions, LogOptions, StatusOptions, SwitchOptions
+from threefold.cli.calls.options import BackOptions, CallsStatusOptions, LogOptions, SwitchOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster, user_at_host
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
@@ -66,7 +66,7 @@ def _print_switch(output: Output, record: CallRecord) -> None:
     output.result(record.as_record(), Text(f"{_sentence(record.text)} ({duration(record.seconds)}).", "green"), *then)
 
 
-async def status(given: StatusOptions) -> None:
+async def status(given: CallsStatusOptions) -> None:
     output, settings, opener = given.output, _settings(given), given.opener
     async with open_call_switch(settings, opener, ask_opener) as calls:
         found = await calls.status()

@@ -24,7 +24,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.words import exact_duration
 from threefold.kernel.parsing.text_file import read_text, stripped
-from threefold.kernel.protocols.desk_protocol import FeedResult, Sender
+from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
 from threefold.postgres.conninfo import database_name
 from threefold.protect.leader.production_choice import require_production
 from threefold.protect.reports.leader_beacon import LeaderStatus
@@ -107,7 +107,7 @@ async def connect(given: ConnectOptions) -> None:
     await client.state()  # a wrong address or key fails before anything is granted or read
     dsn, leader = await _production(settings)
     queries, found = await _read(given, dsn)
-    sender = Sender(settings.system.name, leader.epoch, replaces=True)
+    sender = SendingSite(settings.system.name, leader.epoch, replaces=True)
     result = await _send(given, client, sender, found)
     set_desk(given.config, url, client.key)
     await client.beat(sender, heartbeat_of(settings, leader))
@@ -127,7 +127,7 @@ async def feed(given: FeedOptions) -> None:
     client = connected_desk(settings)
     dsn, leader = await _production(settings)
     queries, found = await _read(given, dsn)
-    result = await _send(given, client, Sender(settings.system.name, leader.epoch), found)
+    result = await _send(given, client, SendingSite(settings.system.name, leader.epoch), found)
     facts = _feed_facts(queries, found) | {"url": client.url, "result": asdict(result)}
     given.output.report(facts, *_content_lines(queries, found), _changes_line(result))
 
@@ -199,7 +199,7 @@ def _superuser(given: _Given) -> Administrator | None:
     return own
 
 
-async def _send(given: _Given, client: DeskClient, sender: Sender, found: Feed) -> FeedResult:
+async def _send(given: _Given, client: DeskClient, sender: SendingSite, found: Feed) -> FeedResult:
     """Send a feed, and ask on a terminal if it would remove or block many. Raises Refused without that consent."""
     given.output.note(f"updating the desk at {client.url}")
     result = await client.feed(sender, found.digest, found.body(), is_agreed=given.yes)

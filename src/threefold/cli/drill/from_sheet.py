@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from threefold.cli.drill.options import RunOptions
-from threefold.cli.init.from_stores import Made, Request, held_lines, make_folder
+from threefold.cli.drill.options import DrillRunOptions
+from threefold.cli.init.from_stores import FromStoresChoices, Made, held_lines, make_folder
 from threefold.cli.init.terminal import dialogue_of_process
 from threefold.host.init.from_stores.given import given_stores, serving_disks
 from threefold.kernel.clock import SystemClock
@@ -24,7 +24,7 @@ _SETTING = re.compile(r"THREEFOLD_(\w+__\w+|CONFIG|STORE|FILES)", re.IGNORECASE)
 
 
 @asynccontextmanager
-async def folder_from_stores(given: RunOptions) -> AsyncIterator[tuple[Settings, str]]:
+async def folder_from_stores(given: DrillRunOptions) -> AsyncIterator[tuple[Settings, str]]:
     """Make a temporary folder, and yield its settings and the report's sentence about them. Raises ThreefoldError.
 
     The folder has the key file, so it is in memory where possible.
@@ -33,7 +33,7 @@ async def folder_from_stores(given: RunOptions) -> AsyncIterator[tuple[Settings,
         del os.environ[name]  # these are settings of this machine too
     dialogue = dialogue_of_process()
     stores = given_stores(given.store or [], dialogue)
-    request = Request(given.name, given.opener, given.trust_settings, for_drill=True)
+    request = FromStoresChoices(given.name, given.opener, given.trust_settings, for_drill=True)
     place = _MEMORY if os.access(_MEMORY, os.W_OK) else None
     with tempfile.TemporaryDirectory(prefix="threefold-sheet-", dir=place) as temporary:
         async with serving_disks(stores, SystemClock()):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from rich.console import RenderableType
 
-from threefold.cli.drill.options import ListOptions
+from threefold.cli.drill.options import DrillListOptions
 from threefold.cli.shared.words import table
 from threefold.features.drill.reports import report_words
 from threefold.features.drill.reports.archive import KnownReports, ReportArchive
@@ -20,7 +20,7 @@ from threefold.kernel.output.words import plural
 _COLOURS = {"passed": "green", "failed": "red"}
 
 
-async def list_reports(given: ListOptions) -> None:
+async def list_reports(given: DrillListOptions) -> None:
     archive, inventory, due = await _read(given)
     for warning in inventory.all_warnings:
         given.output.warn(warning)
@@ -39,7 +39,7 @@ async def list_reports(given: ListOptions) -> None:
     given.output.result(facts, *_lines(archive.folder, inventory, due))
 
 
-async def _read(given: ListOptions) -> tuple[ReportArchive, KnownReports, Due]:
+async def _read(given: DrillListOptions) -> tuple[ReportArchive, KnownReports, Due]:
     async with given.open("look") as parts:
         archive = archive_of(parts)
         inventory = await archive.inventory()

@@ -12,7 +12,7 @@ from threefold.cli.shared.options import (
 _SHEET = "From the recovery sheet"
 
 
-class RunOptions(KeyOptions, work="run:run"):
+class DrillRunOptions(KeyOptions, work="run:run"):
     """Recover the newest state into an isolated copy, check it, clean up, and write a signed report.
 
     The drill checks the tables and foreign keys, and lets the application log in, read and write. It does not connect
@@ -91,7 +91,7 @@ class ScheduleOptions(KeyOptions, work="schedule:schedule"):
     ] = None
 
 
-class ListOptions(KeyOptions, work="listing:list_reports"):
+class DrillListOptions(KeyOptions, work="listing:list_reports"):
     """Show the drills with their results, the trend, and when the next one is due.
 
     It shows the reports in the stores and those in this machine's folder.
@@ -112,7 +112,7 @@ class ListOptions(KeyOptions, work="listing:list_reports"):
     ] = None
 
 
-class VerifyOptions(KeyOptions, work="verify:verify"):
+class DrillVerifyOptions(KeyOptions, work="verify:verify"):
     """Check the signatures and the chain of the reports. Exit code 1 if one is changed, missing or foreign.
 
     With the settings, the reports are also compared with those in the stores, which have to answer. An auditor needs

@@ -13,7 +13,7 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.drill.options import RunOptions
+from threefold.cli.drill.options import DrillRunOptions
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
@@ -41,7 +41,7 @@ _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SI
 _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}
 
 
-async def run(given: RunOptions) -> None:
+async def run(given: DrillRunOptions) -> None:
     keep_large_blocks()
     if given.from_stores:
         from threefold.cli.drill.from_sheet import folder_from_stores  # noqa: PLC0415 - only with --from-stores
@@ -55,7 +55,7 @@ async def run(given: RunOptions) -> None:
 
 
 async def _run(
-    given: RunOptions, settings: Settings, opening: AbstractAsyncContextManager[Components], from_stores: str = ""
+    given: DrillRunOptions, settings: Settings, opening: AbstractAsyncContextManager[Components], from_stores: str = ""
 ) -> None:
     output = given.output
     plan = plan_named(settings, given.plan or DEFAULT_PLAN)

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import typer
 
-from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
+from threefold.cli.drill.options import DrillVerifyOptions, PublicKeyOptions
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.options import KeyOptions
 from threefold.features.drill.reports.chain import expectation_problems, is_expected
@@ -38,7 +38,7 @@ from threefold.settings.sections.sections import Settings
 _AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"
 
 
-async def verify(given: VerifyOptions) -> None:
+async def verify(given: DrillVerifyOptions) -> None:
     expected = None if given.expect is None else _expectation(given.expect)
     report, alone, auditor = given.report, given.alone, given.public_key is not None
     if given.public_key is not None:

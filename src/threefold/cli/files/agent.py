@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from threefold.cli.files.options import RunOptions
+from threefold.cli.files.options import FilesRunOptions
 from threefold.cli.shared.common import execute, until_signal
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.health.alerts.last_alert import LastAlert
@@ -31,7 +31,7 @@ from threefold.settings.components import Components, open_parts, read_membershi
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 from threefold.storage.traffic.request_counts import FILES
 from threefold.storage.traffic.traffic_recorder import while_idle
 
@@ -43,7 +43,7 @@ _USED_SECTIONS: Final = ("system", "keys", "store", "files", "locks", "recovery"
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans
 
 
-async def run_reopening(given: RunOptions, agent_of: Callable[[Components], Agent]) -> None:
+async def run_reopening(given: FilesRunOptions, agent_of: Callable[[Components], Agent]) -> None:
     """Runs until it is cancelled. Changed settings with which the agent cannot start are not used."""
     settings = given.settings
     standby = sets_of_agent(settings, given.standby)[0].standby
@@ -133,16 +133,16 @@ async def _members(parts: Components) -> None:
         await parts.clock.sleep(_MEMBERS_INTERVAL_S)
 
 
-def run_agent(given: RunOptions) -> None:
+def run_agent(given: FilesRunOptions) -> None:
     standby = sets_of_agent(given.settings, given.standby)[0].standby
     return_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     agent = partial(agent_of, standby=given.standby, site=given.site, store_all=given.store_all)
-    execute(_run(given, standby, agent), given.output, logs=True, role=Role.URGENT)
+    execute(_run(given, standby, agent), given.output, logs=True, role=CallerRole.URGENT)
     given.output.result({"stopped": True, "standby": standby}, f"the agent {standby} has stopped")
 
 
-async def _run(given: RunOptions, standby: str, agent: Callable[[Components], Agent]) -> None:
+async def _run(given: FilesRunOptions, standby: str, agent: Callable[[Components], Agent]) -> None:
     stopped, settings = False, given.settings
     async with LastAlert(settings, standby, lambda: stopped, site_of(settings, given.site).dsn if given.site else None):
         await until_signal(run_reopening(given, agent), hangup=True)

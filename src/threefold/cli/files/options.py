@@ -23,7 +23,7 @@ class Owners(StrEnum):
     NUMBER = "number"
 
 
-class RunOptions(SystemOptions, work="agent:run_agent"):
+class FilesRunOptions(SystemOptions, work="agent:run_agent"):
     """Run the agent that stores the application's files, on the host that has them.
 
     It connects to the primary as a second standby, and confirms a commit once the files before it are on two stores.
@@ -50,7 +50,7 @@ class RunOptions(SystemOptions, work="agent:run_agent"):
     ] = False
 
 
-class ListOptions(KeyOptions, work="run:list_files"):
+class FilesListOptions(KeyOptions, work="run:list_files"):
     """List the protected sets of files, a folder, or the versions of one file.
 
     Reads only the stores. A folder's list includes its deleted files, as long as the stores have them.
@@ -72,7 +72,7 @@ class ListOptions(KeyOptions, work="run:list_files"):
     from_store: FromStore = None
 
 
-class RestoreOptions(KeyOptions, work="run:restore"):
+class FilesRestoreOptions(KeyOptions, work="run:restore"):
     """Restore a file, a folder or a whole set from the stores into DIR, under its own name.
 
     Never overwrites a file. A deleted file or folder gets its last content. To continue an interrupted restore, run

@@ -21,7 +21,7 @@ from rich.markup import escape
 from rich.segment import Segment, Segments
 from rich.style import Style
 
-from threefold.cli.files.options import ListOptions, RestoreOptions
+from threefold.cli.files.options import FilesListOptions, FilesRestoreOptions
 from threefold.cli.shared.words import moment, table
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.machine.malloc import keep_large_blocks
@@ -139,7 +139,7 @@ def _version_facts(catalogue: Catalogue, version: Version) -> dict[str, Any]:
     }
 
 
-async def list_files(given: ListOptions) -> None:
+async def list_files(given: FilesListOptions) -> None:
     output, at = given.output, read_moment(given.at) if given.at else None
     if given.path is None:
         await _list_sets(given, at)
@@ -157,7 +157,7 @@ async def list_files(given: ListOptions) -> None:
     output.result({"set": name, "path": shown(path), "at": at, **facts}, *human)
 
 
-async def _list_sets(given: ListOptions, at: datetime | None) -> None:
+async def _list_sets(given: FilesListOptions, at: datetime | None) -> None:
     configured = {each.name: each.path for each in given.settings.files}
     sets = []
     async with given.open("list") as parts:
@@ -172,7 +172,7 @@ async def _list_sets(given: ListOptions, at: datetime | None) -> None:
     given.output.result({"at": at, **facts}, *human)
 
 
-async def restore(given: RestoreOptions) -> None:
+async def restore(given: FilesRestoreOptions) -> None:
     output, at = given.output, read_moment(given.at) if given.at else None
     name, path = _parse_path(given.path, given.settings)
     _check_options(given)
@@ -240,7 +240,7 @@ async def restore(given: RestoreOptions) -> None:
         )
 
 
-def _check_options(given: RestoreOptions) -> None:
+def _check_options(given: FilesRestoreOptions) -> None:
     if given.in_place == (given.into is not None):
         raise BadInput("exactly one of --into and --in-place is required", hint="to get a copy, write --into DIR")
     if given.at and given.version:

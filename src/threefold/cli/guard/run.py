@@ -12,14 +12,14 @@ from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.process.child_process import python_command
 from threefold.protect.guard.guard_wiring import guard_files, plan_of
 from threefold.protect.guard.process_lock import take_lock
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 
 def guard(given: GuardOptions) -> None:
     if given.now:
         from threefold.cli.guard.now import go_on_now  # noqa: PLC0415 - a slow import
 
-        execute(go_on_now(given), given.output, role=Role.URGENT)
+        execute(go_on_now(given), given.output, role=CallerRole.URGENT)
         return
     plan = plan_of(given.settings, given.config)
     lock = execute(take_lock(guard_files(given.settings), SystemClock()), given.output)

@@ -38,8 +38,8 @@ from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.words import sentence, together
 from threefold.recover.sheet.recovery_sheet import facts_of_new_database, write_sheet
 from threefold.settings.components import config_of
-from threefold.settings.sections.crm import CrmMail
-from threefold.settings.sections.desk import KEY_FILE, Desk, desk_url
+from threefold.settings.sections.crm import CrmMailSection
+from threefold.settings.sections.desk import KEY_FILE, DeskSection, desk_url
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import Tables
 from threefold.settings.sections.values import Section, public_url_warnings
@@ -105,8 +105,8 @@ def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dia
         mail["smtp_tls"] = "none"
     desk = {"here": True, "key": local_files.secret_reference(KEY_FILE), "administrator": answers["administrator"]}
     desk |= {name: str(file.absolute()) for name in ("tls_certificate", "tls_key") if (file := getattr(given, name))}
-    _validate(CrmMail, mail)
-    _validate(Desk, desk)
+    _validate(CrmMailSection, mail)
+    _validate(DeskSection, desk)
     ports = _ports(given, url)
     stores = stores_of(given.store or [], given.folder.resolve(), dialogue)
     # The site's silence must reach a person, and this alert also tests the mail server for the notices.
@@ -122,7 +122,7 @@ def _asked(name: str, dialogue: Dialogue) -> str:
         answer = dialogue.ask(_QUESTIONS[name])
         values = {"company": {"name": answer}, "smtp_server": {"smtp_server": _with_port(answer)}}
         try:
-            _validate(CrmMail, {"address": "any@example.com"} | values.get(name, {"address": answer}))
+            _validate(CrmMailSection, {"address": "any@example.com"} | values.get(name, {"address": answer}))
         except BadInput as error:
             dialogue.say(error.message.partition(": ")[2])
         else:

@@ -64,7 +64,7 @@ _NOT_STORED = (
 
 
 @dataclass(frozen=True, slots=True)
-class Request:
+class FromStoresChoices:
     """What the user has said. ``for_drill``: the caller keeps serving the disks, and needs few settings."""
 
     name: str | None
@@ -117,7 +117,7 @@ def init_from_stores(given: InitOptions) -> None:
     refuse_unless_new(given.folder)
     opener = opener_from(given.passphrase_file, given.share_file)
     desk = desk_url(given.desk) if given.desk else ""
-    request = Request(given.name, opener, given.trust_settings, given.port, desk=desk, as_of=given.as_of)
+    request = FromStoresChoices(given.name, opener, given.trust_settings, given.port, desk=desk, as_of=given.as_of)
     as_of = as_of_time(given.as_of) if given.as_of else None
     stores = [replace(each, as_of=as_of) for each in given_stores(given.store or [], dialogue)]
 
@@ -154,7 +154,7 @@ def _complete_folder(config: Path, dialogue: Dialogue, output: Output) -> None:
 
 
 async def make_folder(
-    folder: Path, stores: Sequence[GivenStore], request: Request, dialogue: Dialogue, output: Output
+    folder: Path, stores: Sequence[GivenStore], request: FromStoresChoices, dialogue: Dialogue, output: Output
 ) -> Made:
     """Find the system, read it, and write its folder. Raises ThreefoldError."""
     if request.name is not None and not NAME.fullmatch(request.name):
@@ -189,7 +189,9 @@ async def make_folder(
     return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary)
 
 
-async def _read(stores: Sequence[GivenStore], name: str, request: Request, dialogue: Dialogue) -> StoredSystem:
+async def _read(
+    stores: Sequence[GivenStore], name: str, request: FromStoresChoices, dialogue: Dialogue
+) -> StoredSystem:
     """Ask again for a mistyped passphrase: a new start would also ask for every access key."""
     is_typed = dialogue.interactive and not (request.opener or opener_of_environment())
     for _ in range(_RETRIES if is_typed else 0):
@@ -200,7 +202,7 @@ async def _read(stores: Sequence[GivenStore], name: str, request: Request, dialo
     return await read_system(stores, name, lambda: _opener(request, name), SystemClock())
 
 
-def _opener(request: Request, system: str) -> Opener:
+def _opener(request: FromStoresChoices, system: str) -> Opener:
     opener = request.opener or opener_of_environment() or ask_opener()
     if opener is None:
         raise BadInput(
@@ -222,7 +224,7 @@ def _of_desk(offered: Sequence[HeldSettings], tables: Tables, url: str, output: 
 
 
 def _accepted(
-    offered: Sequence[HeldSettings], request: Request, dialogue: Dialogue, output: Output
+    offered: Sequence[HeldSettings], request: FromStoresChoices, dialogue: Dialogue, output: Output
 ) -> list[HeldSettings]:
     """Show each group of keys, and use it if the user agrees. Without a terminal, that takes --trust-settings."""
     accepted = []

@@ -85,7 +85,7 @@ class RotateOptions(KeyOptions, work="run:rotate"):
     to: NewShares = None
 
 
-class VerifyOptions(KeyOptions, work="run:verify"):
+class KeysVerifyOptions(KeyOptions, work="run:verify"):
     """Verify that your passphrase, shares or key file open the master key and the data in each store.
 
     Opens each wrapped key with the given passphrase or shares, or tests the key file if none are given. Then uses the

@@ -8,7 +8,7 @@ from pathlib import Path
 import typer
 from rich.markup import escape
 
-from threefold.cli.keys.options import ExportOptions, RotateOptions, SplitOptions, VerifyOptions
+from threefold.cli.keys.options import ExportOptions, KeysVerifyOptions, RotateOptions, SplitOptions
 from threefold.cli.shared.common import ask_passphrase, ask_shares
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import table
@@ -155,7 +155,7 @@ async def _change_passphrase(given: RotateOptions) -> None:
     )
 
 
-async def verify(given: VerifyOptions) -> None:
+async def verify(given: KeysVerifyOptions) -> None:
     async with given.open("keys") as parts:
         proofs = await prove(parts.stores, parts.clock, parts.keyring, given.opener)
         facts = {**_facts(parts.keyring), "proofs": [asdict(each) for each in proofs.proofs], "good": proofs.good}

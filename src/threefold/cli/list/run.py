@@ -23,7 +23,7 @@ from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.vault import manifest
-from threefold.storage.vault.chunk_store import Catalogue
+from threefold.storage.vault.chunk_store import SnapshotCatalogue
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
 from threefold.upkeep.lost_data.findings import describe_gone
@@ -72,7 +72,7 @@ async def _file_sets(parts: Components) -> list[str] | None:
         return None
 
 
-def _table(catalogue: Catalogue) -> Table:
+def _table(catalogue: SnapshotCatalogue) -> Table:
     rows = table(
         "snapshot", "taken", "from", "size", "PostgreSQL", "on", title="Snapshots", spare=("from", "PostgreSQL")
     )

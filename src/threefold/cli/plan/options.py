@@ -20,7 +20,7 @@ IncidentId = Annotated[
 ]
 
 
-class ServeOptions(KeyOptions, work="serve:serve"):
+class PlanServeOptions(KeyOptions, work="serve:serve"):
     """Keep the CRM's plan in the stores, and serve it with the incidents.
 
     Run it at the second site. It also starts and serves when the database is gone. It opens an incident when the active
@@ -67,7 +67,7 @@ class PdfOptions(KeyOptions, work="run:pdf"):
     incident: IncidentId = None
 
 
-class ListOptions(KeyOptions, work="run:list_copies"):
+class PlanListOptions(KeyOptions, work="run:list_copies"):
     """List the copies of the plan that the stores keep.
 
     [bold]Example:[/] threefold plan list

@@ -16,7 +16,7 @@ from typing import Final
 from rich.markup import escape
 from rich.text import Text
 
-from threefold.cli.plan.options import LinkOptions, ListOptions, PdfOptions, SaveOptions, ShowOptions
+from threefold.cli.plan.options import LinkOptions, PdfOptions, PlanListOptions, SaveOptions, ShowOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import moment, table
@@ -32,7 +32,7 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
 from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
 from threefold.settings.components import Components, open_parts
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Table
+from threefold.ui.printing.document import Block, Document, DocumentTable, FactList, Paragraph
 
 _WIDTH: Final = 79
 _MAX_LABEL: Final = 24
@@ -56,7 +56,9 @@ def _document_lines(content: Document) -> list[Text]:
     for section in content.sections:
         lines += [Text(), _wrapped_paragraph(section.title, style="bold underline")]
         for number, block in enumerate(section.blocks):
-            follows_heading = not number or not isinstance(section.blocks[number - 1], Paragraph | Facts | Table)
+            follows_heading = not number or not isinstance(
+                section.blocks[number - 1], Paragraph | FactList | DocumentTable
+            )
             lines += [*([] if follows_heading else [Text()]), *_block(block)]
     return lines
 
@@ -83,15 +85,15 @@ def _incidents(overview: Overview) -> Iterator[Text]:
 def _block(block: Block) -> Iterator[Text]:
     if isinstance(block, Paragraph):
         yield _wrapped_paragraph(block.text, first="  ")
-    elif isinstance(block, Facts):
+    elif isinstance(block, FactList):
         yield from _pairs(block.pairs)
-    elif isinstance(block, Table):
+    elif isinstance(block, DocumentTable):
         yield from _table(block)
     else:
         yield _wrapped_paragraph(block.title, first="  ", style="bold")
 
 
-def _table(table: Table) -> Iterator[Text]:
+def _table(table: DocumentTable) -> Iterator[Text]:
     columns, rows = table.rectangular()
     if not rows:
         yield _wrapped_paragraph(table.empty, first="  ")
@@ -144,7 +146,7 @@ async def pdf(given: PdfOptions) -> None:
     given.output.result({"file": file, "bytes": length, **facts}, *map(_wrapped_paragraph, lines))
 
 
-async def list_copies(given: ListOptions) -> None:
+async def list_copies(given: PlanListOptions) -> None:
     async with _parts(given) as parts:
         found = await _copies(given, parts)
     settings = parts.settings

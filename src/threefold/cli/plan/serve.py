@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import AsyncExitStack
 from functools import cache, partial
 
-from threefold.cli.plan.options import ServeOptions
+from threefold.cli.plan.options import PlanServeOptions
 from threefold.cli.shared.common import ask_opener, execute, settings_for_disaster
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.running_plan import RunningPlan
@@ -15,12 +15,12 @@ from threefold.settings.web_listener import certificate_of, listener_of
 from threefold.ui.web import server
 
 
-def serve(given: ServeOptions) -> None:
+def serve(given: PlanServeOptions) -> None:
     execute(_serve(given), given.output, logs=True, ready=False)
     given.output.result({"stopped": True}, "the plan is no longer served")
 
 
-async def _serve(given: ServeOptions) -> None:
+async def _serve(given: PlanServeOptions) -> None:
     settings = settings_for_disaster(given.config, given.output)
     own = settings.plan
     certificate = certificate_of(own, settings.folder)

@@ -4,12 +4,10 @@ from typing import Annotated
 
 import typer
 
-from threefold.cli.shared.options import (
-    ServerOptions,
-)
+from threefold.cli.shared.options import ResidentOptions
 
 
-class ProtectOptions(ServerOptions, work="run:protect"):
+class ProtectOptions(ResidentOptions, work="run:protect"):
     """Receive every change of the primary and write it to two of three stores before it is confirmed.
 
     Runs until it receives SIGTERM or Ctrl-C. A second DRaaS server waits, and takes over when the first is silent. If

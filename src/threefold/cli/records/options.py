@@ -138,7 +138,7 @@ class HistoryOptions(RecordsOptions, work="run:history"):
     since: Annotated[str, typer.Option(help=f"Where the history begins: {_MOMENT}.", metavar="TIME")] = "24h"
 
 
-class RestoreOptions(RecordsOptions, work="run:restore"):
+class RecordsRestoreOptions(RecordsOptions, work="run:restore"):
     """Restore records as they were at a moment, with the rows that referenced them.
 
     Unlike undo, it also sets back later edits of these rows. It removes no row.
@@ -156,7 +156,7 @@ class RestoreOptions(RecordsOptions, work="run:restore"):
     rows: Rows = None
 
 
-class ServeOptions(RecordsOptions, work="serve:serve"):
+class RecordsServeOptions(RecordsOptions, work="serve:serve"):
     """Serve pages that find a wrong change, preview its undo, and apply it.
 
     Prints an access link, which is valid until the command ends. Keep it secret: it permits reading and changing the

@@ -9,7 +9,7 @@ from threefold.cli.records.common import ask, local_moment
 from threefold.cli.records.options import (
     FindOptions,
     HistoryOptions,
-    RestoreOptions,
+    RecordsRestoreOptions,
     UndoOptions,
     command_options,
 )
@@ -47,7 +47,7 @@ def history(given: HistoryOptions) -> None:
     given.output.result(asdict(found), *records_view.row_history(found, command_options(given)))
 
 
-def restore(given: RestoreOptions) -> None:
+def restore(given: RecordsRestoreOptions) -> None:
     request = RestoreRequest(
         given.table, tuple(given.keys), local_moment(given.to), given.apply, given.rows, given.restore_files
     )

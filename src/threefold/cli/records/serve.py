@@ -10,9 +10,7 @@ from functools import cache, partial
 
 import psutil
 
-from threefold.cli.records.options import (
-    ServeOptions,
-)
+from threefold.cli.records.options import RecordsServeOptions
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.output import Output
 from threefold.features.undo.records_service import RecordsService
@@ -31,11 +29,11 @@ from threefold.settings.sections.sections import Settings, load
 from threefold.ui.web import server
 
 
-def serve(given: ServeOptions) -> None:
+def serve(given: RecordsServeOptions) -> None:
     execute(_serve(given), given.output, logs=True, ready=False)
 
 
-async def _serve(given: ServeOptions) -> None:
+async def _serve(given: RecordsServeOptions) -> None:
     settings, listen, api_only = given.settings, given.listen, given.api_only
     database = given.database or (database_name(settings.records.dsn) if settings.records.dsn else None)
     page_path = None if api_only else secrets.token_hex(16)
@@ -59,7 +57,7 @@ async def _serve(given: ServeOptions) -> None:
             await service.close()
 
 
-def _service(given: ServeOptions, database: str | None) -> OnDemandService:
+def _service(given: RecordsServeOptions, database: str | None) -> OnDemandService:
     opener, ask_once = given.opener, cache(ask_opener)
     login = None if given.role is None else RoleLogin(given.role)
 

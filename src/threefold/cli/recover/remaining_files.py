@@ -34,7 +34,7 @@ from threefold.settings.components import Components
 
 
 @dataclass(frozen=True, slots=True)
-class Continuation:
+class RepeatedRecovery:
     """What a repeated recovery has found out about its database.
 
     ``problem`` is raised after the files. ``reuse_hint`` says how to replace the database, and is empty unless that is
@@ -53,7 +53,7 @@ class Continuation:
         return self.problem
 
 
-async def check_continuation(given: RecoverOptions, parts: Components, folder: Path) -> Continuation:
+async def check_continuation(given: RecoverOptions, parts: Components, folder: Path) -> RepeatedRecovery:
     """Compare the folder's database with the log, and warn if it lacks commits."""
     stores = only_store(parts.stores, given.from_store)
     moment = recovered_moment(folder)
@@ -62,24 +62,24 @@ async def check_continuation(given: RecoverOptions, parts: Components, folder: P
     try:
         log = await open_quorum_log(stores, parts.keyring, parts.clock, lambda _: None)
         if writes_log(folder, log.extent):
-            return Continuation()
+            return RepeatedRecovery()
         if given.snapshot or (history and not history.is_newest):  # the user has chosen a part of the log
             log = await open_quorum_log(stores, parts.keyring, parts.clock, lambda _: None, part=moment.part)
         is_outdated = is_latest and await has_gone_on(log, moment)
     except (Damaged, NotFound, Unavailable) as error:  # the files may be readable
         unknown = f"cannot check that the database in {folder} still has the latest commit: {error.message}"
         hint = "keep this database, and check the stores: threefold verify"
-        return Continuation(Refused(unknown, hint=hint) if is_latest else None)
+        return RepeatedRecovery(Refused(unknown, hint=hint) if is_latest else None)
     is_used = await asyncio.to_thread(has_committed, folder, log.extent.segment_size)
     hint = "" if is_used else reuse_hint(sys.argv[1:], folder)
     if not is_outdated:
-        return Continuation(None, hint)
+        return RepeatedRecovery(None, hint)
     lacks = f"the database in {folder} lacks the latest commits: the log has gone on since it was recovered"
     given.output.warn(lacks)
     if read_marker(folder).isolated and not given.production:
-        return Continuation()
+        return RepeatedRecovery()
     keep = "it may have commits of its own: keep it, and recover the latest state into a new folder"
-    return Continuation(Refused(lacks, hint=hint or keep), hint)
+    return RepeatedRecovery(Refused(lacks, hint=hint or keep), hint)
 
 
 def reuse_hint(arguments: Sequence[str], folder: Path) -> str:
@@ -119,7 +119,7 @@ async def continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
 
 
 async def _restore_remaining(
-    given: RecoverOptions, parts: Components, wanted: FilesRequest, continuation: Continuation
+    given: RecoverOptions, parts: Components, wanted: FilesRequest, continuation: RepeatedRecovery
 ) -> FilesOutcome:
     """Restore the files that an earlier run has left, and print the result.
 

@@ -4,12 +4,10 @@ from typing import Annotated
 
 import typer
 
-from threefold.cli.shared.options import (
-    ServerOptions,
-)
+from threefold.cli.shared.options import ResidentOptions
 
 
-class SentinelOptions(ServerOptions, work="run:sentinel"):
+class SentinelOptions(ResidentOptions, work="run:sentinel"):
     """Monitor the primary, the DRaaS server and the stores from this machine, and report to the stores.
 
     Runs until it receives SIGTERM or Ctrl-C. It decides nothing; its reports let the failure detector distinguish a

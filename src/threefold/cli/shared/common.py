@@ -28,7 +28,7 @@ from threefold.settings.no_credentials import credential_warnings
 from threefold.settings.sections.sections import Settings, load_without_invalid
 from threefold.settings.sections.values import duration
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 T = TypeVar("T")
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
@@ -147,7 +147,12 @@ def _is_interactive() -> bool:
 
 
 def execute(
-    work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False, ready: bool = True, role: Role = Role.COMMAND
+    work: Coroutine[Any, Any, T],
+    output: Output,
+    *,
+    logs: bool = False,
+    ready: bool = True,
+    role: CallerRole = CallerRole.COMMAND,
 ) -> T:
     """Run a verb's coroutine in a new event loop. Ctrl-C cancels it, and waits for its cleanup.
 

@@ -17,7 +17,7 @@ from threefold.recover.before.find_systems import has_system, listed, search_sto
 from threefold.settings.components import store_configs
 from threefold.settings.no_credentials import lacks_credentials, store_argument
 from threefold.settings.sections import IF_LOST
-from threefold.settings.sections.sections import Settings, System, read_tables
+from threefold.settings.sections.sections import Settings, SystemSection, read_tables
 from threefold.settings.sections.store import Store
 from threefold.storage.stores.address import StoreConfig
 
@@ -35,7 +35,7 @@ def with_stored_systems(config: Path, error: BadInput) -> BadInput:
         return error
     if is_complete or not stores:
         return error
-    folder, system = config.resolve().parent, System.model_construct(name="any")
+    folder, system = config.resolve().parent, SystemSection.model_construct(name="any")
     settings = Settings.model_construct(folder=folder, store=stores, system=system)
     with suppress(ThreefoldError, TimeoutError), ThreadPoolExecutor(1) as thread:  # this one may run an event loop
         if names := thread.submit(asyncio.run, _systems(_prefixes(settings))).result():

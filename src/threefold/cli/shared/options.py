@@ -144,7 +144,7 @@ class SystemOptions(Options):
         return settings(self.config, self.output, advises=self.advises)
 
 
-class ServerOptions(SystemOptions):
+class ResidentOptions(SystemOptions):
     """The options of a server that runs for one system or for all."""
 
     all_systems: AllSystems = False

@@ -12,12 +12,12 @@ from typing import Final
 
 from threefold.cli.shared.common import execute, on_signal, with_hangup
 from threefold.cli.shared.find_settings import all_systems
-from threefold.cli.shared.options import ServerOptions
+from threefold.cli.shared.options import ResidentOptions
 from threefold.health.monitor.monitor_wiring import Monitors, monitoring
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 
@@ -26,20 +26,20 @@ MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaita
 _GC_THRESHOLD: Final = 20_000
 
 
-def serve_systems(verb: str, work: MonitoredWork, given: ServerOptions) -> None:
+def serve_systems(verb: str, work: MonitoredWork, given: ResidentOptions) -> None:
     """Run ``work`` until SIGTERM or Ctrl-C."""
     if not given.all_systems:
         execute(
             _serve_one(verb, work, given.settings, given.config, given.metrics_listen),
             given.output,
             logs=True,
-            role=Role.URGENT,
+            role=CallerRole.URGENT,
         )
         return
     all_systems()  # an empty folder is an error at the start, but not at a reload
     raise_open_file_limit()
     gc.set_threshold(_GC_THRESHOLD)
-    execute(_serve_all(verb, work, given.metrics_listen), given.output, logs=True, role=Role.URGENT)
+    execute(_serve_all(verb, work, given.metrics_listen), given.output, logs=True, role=CallerRole.URGENT)
 
 
 async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Path, listen: str | None) -> None:

@@ -10,7 +10,7 @@ from threefold.cli.shared.options import (
 )
 
 
-class Source(StrEnum):
+class SnapshotSource(StrEnum):
     """The server that the database files are read from."""
 
     AUTO = "auto"
@@ -31,12 +31,12 @@ class SnapshotOptions(KeyOptions, work="run:snapshot"):
     """
 
     source: Annotated[
-        Source,
+        SnapshotSource,
         typer.Option(
             "--from",
             help="The server to read. auto: the warm standby; the primary if the standby lags or stops answering.",
         ),
-    ] = Source.AUTO
+    ] = SnapshotSource.AUTO
     full: Annotated[
         bool, typer.Option("--full", help="Read the whole database, even if the server can send only the changes.")
     ] = False

@@ -14,7 +14,7 @@ from rich.table import Table
 
 from threefold.cli.shared.progress import BarProgress
 from threefold.cli.shared.words import facts_table, moment
-from threefold.cli.snapshot.options import SnapshotOptions, Source
+from threefold.cli.snapshot.options import SnapshotOptions, SnapshotSource
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
@@ -99,7 +99,7 @@ async def _take(given: SnapshotOptions, pin: Callable[[Components, str], Awaitab
     for name, why in locked.why.items() if locked else ():
         output.warn(f"the snapshot is not locked on {name}: {why}")
     until = {"locked_until": locked.until, "locked_on": sorted(locked.locked)} if locked else {}
-    source = Source.STANDBY if from_standby else Source.PRIMARY
+    source = SnapshotSource.STANDBY if from_standby else SnapshotSource.PRIMARY
     output.result({**facts(taken), "from": source, "pin": given.pin, **until}, table(taken), *pinned)
 
 
@@ -146,8 +146,8 @@ class _Job:
     async def from_standby(self, active: str) -> SnapshotInfo | None:
         """Take the snapshot from the standby at the other site. Returns None if the primary has to be read."""
         settings, source = self.given.settings, self.given.source
-        needed = source is Source.STANDBY
-        if not needed and (source is Source.PRIMARY or settings.recovery.standby != "warm"):
+        needed = source is SnapshotSource.STANDBY
+        if not needed and (source is SnapshotSource.PRIMARY or settings.recovery.standby != "warm"):
             return None
         site = next(site for site in settings.sites() if site.name != active)
         dsn = conninfo_of(settings, site.dsn)

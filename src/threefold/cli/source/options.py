@@ -11,7 +11,7 @@ from threefold.cli.shared.options import (
 )
 
 
-class CheckOptions(SystemOptions, work="run:check"):
+class SourceCheckOptions(SystemOptions, work="run:check"):
     """Check both servers, and name what a copy would lack.
 
     Changes nothing. The exit code is 3 if a problem prevents a complete copy.
@@ -20,7 +20,7 @@ class CheckOptions(SystemOptions, work="run:check"):
     """
 
 
-class InitOptions(SystemOptions, work="run:init"):
+class SourceInitOptions(SystemOptions, work="run:init"):
     """Copy the roles, the schema and the rows while the application works.
 
     On the source it creates a publication and a replication slot, and sets REPLICA IDENTITY FULL for tables without a
@@ -34,7 +34,7 @@ class InitOptions(SystemOptions, work="run:init"):
     ] = False
 
 
-class RunOptions(SystemOptions, work="run:run"):
+class SourceRunOptions(SystemOptions, work="run:run"):
     """Keep the copy current: rows, schema changes, sequences and roles.
 
     Runs until it receives SIGTERM or Ctrl-C. It compares the rows regularly, and makes a new copy if the source loses
@@ -46,7 +46,7 @@ class RunOptions(SystemOptions, work="run:run"):
     metrics_listen: MetricsListen = None
 
 
-class StatusOptions(SystemOptions, work="run:status"):
+class SourceStatusOptions(SystemOptions, work="run:status"):
     """Measure whether the copy follows the source, and its lag.
 
     The exit code is 1 if the copy is incomplete, stopped, further behind than max_lag, or unknown. `threefold status`

@@ -15,13 +15,13 @@ from threefold.cli.shared.common import execute, until_signal
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.words import facts_table, moment, table
 from threefold.cli.source.options import (
-    CheckOptions,
     CompareOptions,
-    InitOptions,
     PromoteOptions,
     RemoveOptions,
-    RunOptions,
-    StatusOptions,
+    SourceCheckOptions,
+    SourceInitOptions,
+    SourceRunOptions,
+    SourceStatusOptions,
 )
 from threefold.features.managed_database import copy_promotion, operations, source_preflight
 from threefold.features.managed_database.assessment import assess_copy
@@ -39,7 +39,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration, plural, size
 from threefold.kernel.report import log_event
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 if TYPE_CHECKING:
     from threefold.features.managed_database.assessment import CopyCondition
@@ -123,7 +123,7 @@ def promotion_lines(done: PromotionResult) -> list[str]:
     ]
 
 
-def check(given: CheckOptions) -> None:
+def check(given: SourceCheckOptions) -> None:
     output, found = given.output, given.settings
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
     findings = _execute(source_preflight.check(source, finder, clock), output)
@@ -141,7 +141,7 @@ def check(given: CheckOptions) -> None:
     raise typer.Exit(Refused.exit_code if problems else 0)
 
 
-def init(given: InitOptions) -> None:
+def init(given: SourceInitOptions) -> None:
     output, found = given.output, given.settings
     source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
     for finding in _execute(source_preflight.check(source, finder, clock), output):
@@ -156,10 +156,10 @@ def init(given: InitOptions) -> None:
     )
 
 
-def run(given: RunOptions) -> None:
+def run(given: SourceRunOptions) -> None:
     output, found = given.output, given.settings
     follower = Follower(source_config(found), pg_dump_finder(found), SystemClock(), log_event, NoProgress())
-    execute(_run(follower, found.system.name, given.metrics_listen), output, logs=True, role=Role.URGENT)
+    execute(_run(follower, found.system.name, given.metrics_listen), output, logs=True, role=CallerRole.URGENT)
     output.result({"stopped": True}, "stopped; the copy receives rows until a migration or a lost connection")
 
 
@@ -173,7 +173,7 @@ async def _run(follower: Follower, system: str, listen: str | None) -> None:
                 raise
 
 
-def status(given: StatusOptions) -> None:
+def status(given: SourceStatusOptions) -> None:
     output, source = given.output, source_config(given.settings, purpose="observe")
     condition = assess_copy(execute(observe(source, SystemClock(), _STATUS_TIMEOUT_S), output), source)
     facts = {**copy_json(condition), "standby_name": source.standby_name}

@@ -27,7 +27,7 @@ from threefold.kernel.report import log_event
 from threefold.protect.leader.site_paths import data_dir_of
 from threefold.settings.components import open_parts, site_of, store_configs
 from threefold.settings.sections.sections import Settings, Site
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 
 async def create_replica(given: StandbyOptions, folder: Path) -> None:
@@ -61,7 +61,7 @@ def standby(given: StandbyOptions) -> None:
         raise BadInput("--accept-loss requires --rebuild", hint="add --rebuild")
     if given.connstring or given.wal_dir:
         raise BadInput("--connstring and --wal-dir require --datadir", hint="remove no_params from Patroni's method")
-    execute(_monitored(given, site_of(given.settings, given.site)), given.output, logs=True, role=Role.URGENT)
+    execute(_monitored(given, site_of(given.settings, given.site)), given.output, logs=True, role=CallerRole.URGENT)
 
 
 async def _monitored(given: StandbyOptions, site: Site) -> None:

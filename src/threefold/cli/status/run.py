@@ -31,7 +31,7 @@ from threefold.settings.components import open_unchecked
 from threefold.settings.deployment_reader import deployment_of, ownership_of
 from threefold.settings.no_credentials import credential_remedies
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 
 def status(given: StatusOptions) -> None:
@@ -44,7 +44,7 @@ def status(given: StatusOptions) -> None:
         systems = _all_systems(given)
         given.output.report(systems_json(systems), *systems_lines(systems, verbose=given.verbose))
     else:
-        execute(_status(given), given.output, role=Role.MONITOR)
+        execute(_status(given), given.output, role=CallerRole.MONITOR)
 
 
 async def _status(given: StatusOptions) -> None:
@@ -85,7 +85,7 @@ def _check(given: StatusOptions) -> int:
             if given.all_systems:
                 text, code = check.of_all(_all_systems(given))
             else:
-                text, code = check.of_one(execute(_protection(given), given.output, role=Role.MONITOR))
+                text, code = check.of_one(execute(_protection(given), given.output, role=CallerRole.MONITOR))
         except ThreefoldError as error:
             text, code = check.failed(error.message)
         except Exception as error:  # noqa: BLE001 - a monitoring system cannot show a traceback
@@ -104,7 +104,7 @@ async def _protection(given: StatusOptions) -> ProtectionStatus:
 
 def _all_systems(given: StatusOptions) -> list[ProtectionStatus]:
     raise_open_file_limit()
-    return execute(read_systems(all_systems(), given.opener), given.output, role=Role.MONITOR)
+    return execute(read_systems(all_systems(), given.opener), given.output, role=CallerRole.MONITOR)
 
 
 def up_is_stopped(settings: Settings) -> bool:

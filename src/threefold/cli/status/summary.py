@@ -29,7 +29,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.kernel.output.words import moment, sentence
-from threefold.postgres.host_choice import Role
+from threefold.postgres.host_choice import HostRole
 from threefold.protect.primary.commit_wait import WAIT
 from threefold.protect.reports.survival import Survival
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
@@ -89,7 +89,7 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
     lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
     if with_routine and status.drills and status.assessment.holds:
         lines += view.markup(status_words.drill_lines(status.drills))
-    lines += view.host_lines([each for each in status.hosts if each.role is Role.UNKNOWN])
+    lines += view.host_lines([each for each in status.hosts if each.role is HostRole.UNKNOWN])
     lines += [*sites_lines(status.sites), *view.mass_change_lines(whole.watcher)]
     if not origins & {Origin.SERVICE, Origin.DATABASE}:
         is_starting = not with_routine and not whole.watcher.beacon.trouble

@@ -25,7 +25,7 @@ from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.health.status.watcher import Watcher
 from threefold.kernel.output.finding import Severity
 from threefold.kernel.output.words import duration, size
-from threefold.postgres.host_choice import HostState, Role
+from threefold.postgres.host_choice import HostRole, HostState
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import about
@@ -129,9 +129,9 @@ def indented(hint: str) -> str:
 
 def host_lines(hosts: Sequence[HostState]) -> list[str]:
     roles = {
-        Role.WRITABLE: "accepts writes",
-        Role.REPLICA: "is a replica",
-        Role.UNKNOWN: "[yellow]cannot be queried[/]",
+        HostRole.WRITABLE: "accepts writes",
+        HostRole.REPLICA: "is a replica",
+        HostRole.UNKNOWN: "[yellow]cannot be queried[/]",
     }
     return [f"{escape(each.host.name)} {roles[each.role]}." for each in hosts]
 

@@ -11,7 +11,7 @@ from threefold.cli.shared.options import (
 )
 
 
-class InitOptions(Options, work="run:init"):
+class StorageInitOptions(Options, work="run:init"):
     """Create a bucket in a data folder, while no server uses the folder.
 
     Run it once before a service or a container starts. These must not create buckets: a disk that lost its data would
@@ -24,7 +24,7 @@ class InitOptions(Options, work="run:init"):
     bucket: Annotated[list[str], typer.Option(help="The bucket to create.", metavar="NAME")]
 
 
-class ServeOptions(Options, work="run:serve"):
+class StorageServeOptions(Options, work="run:serve"):
     """Serve one disk as a store, with the part of the S3 API that Threefold uses.
 
     Stored objects survive a crash or a kill -9 at any moment. Add --bucket crm-dr for the first start.

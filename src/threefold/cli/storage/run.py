@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from importlib.resources import files
 
-from threefold.cli.storage.options import InitOptions, ServeOptions, SftpProgramOptions
+from threefold.cli.storage.options import SftpProgramOptions, StorageInitOptions, StorageServeOptions
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.host.systemd.notify import notify_ready
 from threefold.kernel.errors import BadInput
@@ -19,7 +19,7 @@ from threefold.storage.server.serve import ServeConfig, StorageMetrics, create_b
 from threefold.storage.server.serve import serve as serve_forever
 
 
-def init(given: InitOptions) -> None:
+def init(given: StorageInitOptions) -> None:
     created = [name for name in given.bucket if create_bucket(given.data, name)]
     lines = (
         f"bucket {name} {'created' if name in created else 'already exists'} in {given.data}" for name in given.bucket
@@ -35,7 +35,7 @@ def sftp_program(given: SftpProgramOptions) -> None:
         sys.stdout.write(text)
 
 
-def serve(given: ServeOptions) -> None:
+def serve(given: StorageServeOptions) -> None:
     output = given.output
     host, _, port = given.listen.rpartition(":")
     if not host or not port.isdecimal():

@@ -111,7 +111,7 @@ class UnhideOptions(KeyOptions, work="unhide:unhide"):
     ] = None
 
 
-class StatusOptions(KeyOptions, work="run:status"):
+class StoreStatusOptions(KeyOptions, work="run:status"):
     """Show each store's contents, the last scrub's findings, its response times, and a score for comparison.
 
     [bold]Example:[/] threefold store status --json

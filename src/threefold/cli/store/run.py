@@ -10,7 +10,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.shared.words import moment, table
-from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
+from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StoreStatusOptions
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.rate_limit import rate_of
@@ -116,7 +116,7 @@ async def lock(given: LockOptions) -> None:
         )
 
 
-async def status(given: StatusOptions) -> None:
+async def status(given: StoreStatusOptions) -> None:
     async with given.open("look") as parts:
         inventory = await take_inventory(parts.all_stores, parts.keyring, parts.clock, parts.health)
         roles = _roles(parts)

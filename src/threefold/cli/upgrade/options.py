@@ -14,7 +14,7 @@ ToMajor = Annotated[
 ]
 
 
-class CheckOptions(KeyOptions, work="run:check"):
+class UpgradeCheckOptions(KeyOptions, work="run:check"):
     """Show the versions of Threefold and PostgreSQL, and what to do in which order.
 
     Run it with the newest version of Threefold that you have. During an upgrade it lists the remaining steps.

@@ -17,7 +17,7 @@ from rich.text import Text
 
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import facts_table, moment, table
-from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, CheckOptions, FinishOptions, ForgetOptions
+from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, FinishOptions, ForgetOptions, UpgradeCheckOptions
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.postgres_versions import MAJORS
@@ -139,7 +139,7 @@ def _time(text: str) -> str:
     return moment(datetime.fromisoformat(text))
 
 
-async def check(given: CheckOptions) -> None:
+async def check(given: UpgradeCheckOptions) -> None:
     to_major = _supported(given.to)
     async with given.open("upgrade") as parts:
         await register(COMMANDS, parts.stores, parts.keyring, parts.clock)  # before the list is read

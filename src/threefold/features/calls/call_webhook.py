@@ -10,7 +10,7 @@ from typing import Final
 from threefold.features.calls.switch_record import CallRecord, Centre, id_hash
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.network.http_client import NoAnswer, Request, send
+from threefold.kernel.network.http_client import HttpRequest, NoAnswer, send
 from threefold.kernel.protocols.webhook import webhook_headers
 
 _HINT: Final = "check the receiver and [calls] webhook, then switch again"
@@ -51,7 +51,9 @@ class CallWebhook:
         body = json.dumps(message).encode()
         headers = webhook_headers(message_id, body, self.secret, self.clock.now())
         try:
-            response = await send(Request("POST", self.url, headers, body, tls=self.tls, proxy=True), self.timeout_s)
+            response = await send(
+                HttpRequest("POST", self.url, headers, body, tls=self.tls, proxy=True), self.timeout_s
+            )
         except NoAnswer as error:
             raise NoAnswer(f"the webhook has not confirmed it: {error.message}", hint=_TIMEOUT_HINT) from None
         except Unavailable as error:

@@ -18,7 +18,7 @@ from typing import Any, Final
 
 from threefold.features.calls.switch_record import CallDestination, CallRecord, Centre, Routing, State, other_centre
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.network.http_client import NoAnswer, Request, Response, send
+from threefold.kernel.network.http_client import HttpRequest, NoAnswer, Response, send
 
 _MAX_RESPONSE_BYTES: Final = 8 << 20
 # By the first letter of the flags. A destination that is "trying" has missed a probe, and still receives calls.
@@ -87,7 +87,7 @@ class Kamailio:
         body = json.dumps({"jsonrpc": "2.0", "method": method, "params": parameters, "id": 1}).encode()
         token = {"Authorization": f"Bearer {self.token}"} if self.token else {}
         headers = {"Content-Type": "application/json", **token}
-        request = Request("POST", self.url, headers, body, max_bytes=_MAX_RESPONSE_BYTES, tls=self.tls)
+        request = HttpRequest("POST", self.url, headers, body, max_bytes=_MAX_RESPONSE_BYTES, tls=self.tls)
         try:
             response = await send(request, self.timeout_s)
         except NoAnswer as error:

@@ -12,7 +12,7 @@ from threefold.features.console.access_links import Links
 from threefold.features.console.jobs.launcher import Jobs
 from threefold.features.console.shown_systems import Systems
 from threefold.kernel.clock import Clock
-from threefold.ui.web.server import Traffic
+from threefold.ui.web.server import ServerTraffic
 
 T = TypeVar("T")
 
@@ -34,7 +34,7 @@ class RunningConsole:
     clock: Clock
     also: dict[str, Callable[[], Coroutine[Any, Any, None]]] = field(default_factory=dict)
     resources: AsyncExitStack = field(default_factory=AsyncExitStack)
-    traffic: Traffic = field(default_factory=Traffic)
+    traffic: ServerTraffic = field(default_factory=ServerTraffic)
     needs: list[Callable[[], bool]] = field(default_factory=list)
     _kept: dict[tuple[type, str], Any] = field(default_factory=dict)
 

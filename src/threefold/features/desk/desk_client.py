@@ -19,7 +19,7 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailab
 from threefold.kernel.network import http_client
 from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols import desk_protocol
-from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, Heartbeat, Sender, from_record
+from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.sections.sections import Settings
 
@@ -41,12 +41,12 @@ class DeskClient:
         """Ask what the desk knows of its site. This does not count as a heartbeat."""
         return from_record(DeskState, await self._ask("GET", desk_protocol.STATE_PATH, {}))
 
-    async def beat(self, sender: Sender, heartbeat: Heartbeat) -> DeskState:
+    async def beat(self, sender: SendingSite, heartbeat: SiteHeartbeat) -> DeskState:
         """Tell the desk that the database runs."""
         body = json.dumps(asdict(heartbeat)).encode()
         return from_record(DeskState, await self._ask("POST", desk_protocol.HEARTBEAT_PATH, asdict(sender), body))
 
-    async def feed(self, sender: Sender, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult:
+    async def feed(self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult:
         """Bring the desk up to date. The rows are only sent if its last feed had another digest."""
         parameters = asdict(sender) | {"digest": digest, "is_agreed": is_agreed}
         answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, b"", _FEED_TIMEOUT_S)
@@ -65,7 +65,7 @@ class DeskClient:
         url = f"{self.url}{path}?{urlencode(parameters)}"
         media_type = "application/octet-stream" if path == desk_protocol.ROWS_PATH else "application/json"
         headers = {"Authorization": f"Bearer {self.key}", "Content-Type": media_type}
-        request = http_client.Request(method, url, headers, body, _MAX_ANSWER_BYTES, tls=self.tls, proxy=True)
+        request = http_client.HttpRequest(method, url, headers, body, _MAX_ANSWER_BYTES, tls=self.tls, proxy=True)
         try:
             response = await http_client.send(request, timeout_s)
         except Unavailable as error:
@@ -116,10 +116,10 @@ def desk_client(settings: Settings, url: str, key: str) -> DeskClient:
     return DeskClient(url, key, client_context(settings.path(ca_file), "[desk] ca_file") if ca_file else None)
 
 
-def heartbeat_of(settings: Settings, leader: LeaderStatus, failure: str = "") -> Heartbeat:
+def heartbeat_of(settings: Settings, leader: LeaderStatus, failure: str = "") -> SiteHeartbeat:
     """Describe the database that this leader protects."""
     history = f"{leader.system_identifier}/{leader.timeline}"
-    return Heartbeat(leader.host, history, settings.desk.every.total_seconds(), failure)
+    return SiteHeartbeat(leader.host, history, settings.desk.every.total_seconds(), failure)
 
 
 def notice_test(settings: Settings) -> Callable[[], None] | None:

@@ -16,7 +16,7 @@ from threefold.features.desk.desk_client import connected_desk, heartbeat_of
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.protocols.desk_protocol import DeskState, Sender
+from threefold.kernel.protocols.desk_protocol import DeskState, SendingSite
 from threefold.kernel.report import log_event
 from threefold.protect.production.judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus
@@ -74,7 +74,7 @@ class DeskFeeder:
         """Send a heartbeat. Returns None if that fails, which the check `desk` reports."""
         heartbeat = heartbeat_of(settings, status, self._failure)
         try:
-            state = await connected_desk(settings).beat(Sender(settings.system.name, status.epoch), heartbeat)
+            state = await connected_desk(settings).beat(SendingSite(settings.system.name, status.epoch), heartbeat)
         except ThreefoldError:
             return None
         if self._failure == heartbeat.failure:

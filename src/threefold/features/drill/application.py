@@ -30,7 +30,7 @@ from threefold.features.drill.drill_result import DrillCheck, Isolation, TableRe
 from threefold.features.drill.sandbox import Sandbox, with_mounts
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.network.http_client import Fault, NoAnswer, Reading, Request, send
+from threefold.kernel.network.http_client import HttpRequest, NoAnswer, RequestFault, ResponseReading, send
 from threefold.kernel.output.words import first_line
 
 HOST: Final = "127.0.0.1"
@@ -340,9 +340,9 @@ async def check_url(copy: DrillCopy, wanted: ApplicationCheck, clock: Clock, say
 async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
     """Whether a GET succeeds, and its answer. It follows no redirect and uses no proxy: they may lead to production."""
     try:
-        response = await send(Request("GET", url, reading=Reading.TO_END), timeout_s)
+        response = await send(HttpRequest("GET", url, reading=ResponseReading.TO_END), timeout_s)
     except Unavailable as error:
-        silent = isinstance(error, NoAnswer) and error.fault is Fault.TIMEOUT
+        silent = isinstance(error, NoAnswer) and error.fault is RequestFault.TIMEOUT
         return False, f"no answer within {timeout_s:.0f} s" if silent else f"no answer ({error})"
     return response.accepted, f"status {response.status}"
 

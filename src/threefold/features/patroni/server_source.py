@@ -101,7 +101,7 @@ class ServerSource:
     async def _ask(self, url: str, path: str, body: bytes | None, parse: Callable[[bytes], T]) -> T:
         """Send one request to one server, and return its parsed answer, or raise the error that it reports."""
         method = "GET" if body is None else "POST"
-        request = http_client.Request(
+        request = http_client.HttpRequest(
             method, f"{url.rstrip('/')}{ROUTES}/{path}", self._headers, body, MAX_READ_BYTES + 1, tls=self._tls
         )
         try:

@@ -10,7 +10,15 @@ from typing import Final
 from threefold.features.plan.incident_timeline import Incident
 from threefold.features.plan.plan_copies import Json, PlanCopy
 from threefold.features.plan.plan_overview import Measured, Overview, moment
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import (
+    Block,
+    Document,
+    DocumentSection,
+    DocumentTable,
+    FactList,
+    Paragraph,
+    Subheading,
+)
 from threefold.ui.printing.protection_words import with_measured
 
 # For a system without a stored plan.
@@ -42,17 +50,19 @@ def incident_document(overview: Overview, incident: Incident) -> Document:
     summary = summary_of(overview.plan, incident)
     sections = (
         *summary[:1],
-        Section("Decisions", (Table(("Time", "Decision", "By"), decisions, "No decision is recorded."),)),
+        DocumentSection(
+            "Decisions", (DocumentTable(("Time", "Decision", "By"), decisions, "No decision is recorded."),)
+        ),
         *summary[1:],
         *scripts_of(overview.plan, incident),
-        Section("Timeline", (Table(("Time", "Event", "By"), entries),)),
+        DocumentSection("Timeline", (DocumentTable(("Time", "Event", "By"), entries),)),
     )
     kind = "Exercise" if incident.exercise else "Incident"
     subtitle = f"{kind}, {incident.state}. Began {moment(incident.began_at)}."
     return Document(incident.title, subtitle, sections, f"{incident.title}. As of {moment(overview.now)}.")
 
 
-def summary_of(plan: Json, incident: Incident) -> tuple[Section, ...]:
+def summary_of(plan: Json, incident: Incident) -> tuple[DocumentSection, ...]:
     """What happened and the next steps: the CRM's text, or the plan's steps until the CRM has the incident."""
     if incident.document is not None:
         return Document.from_record(incident.document).sections
@@ -63,25 +73,25 @@ def summary_of(plan: Json, incident: Incident) -> tuple[Section, ...]:
     texts = (Paragraph(each.text) for each in incident.of_kind("opened", "detected"))
     steps = plan.get("steps", {}).get(incident.scenario, ())
     rows = tuple((str(number), step["text"], step["owner"] or "") for number, step in enumerate(steps, 1))
-    table = Table(("No.", "Step", "Owner"), rows, "The plan has no steps for this scenario.")
-    return Section("What happened", (*texts, Facts(facts))), Section("Next steps", (table,))
+    table = DocumentTable(("No.", "Step", "Owner"), rows, "The plan has no steps for this scenario.")
+    return DocumentSection("What happened", (*texts, FactList(facts))), DocumentSection("Next steps", (table,))
 
 
-def next_step(summary: Iterable[Section]) -> Mapping[str, str] | None:
+def next_step(summary: Iterable[DocumentSection]) -> Mapping[str, str] | None:
     """Return the first step that is not done, with its "Step" and "Owner", from the result of `summary_of`.
 
     The stores have the CRM's steps only as a table, whose "State" is "open", "due ..." or "done by ...". The plan's
     steps have no state.
     """
-    tables = (block for section in summary for block in section.blocks if isinstance(block, Table))
+    tables = (block for section in summary for block in section.blocks if isinstance(block, DocumentTable))
     rows = (dict(zip(table.columns, row, strict=False)) for table in tables for row in table.rows)
     return next((row for row in rows if "Step" in row and not row.get("State", "").startswith("done")), None)
 
 
-def scripts_of(plan: Json, incident: Incident) -> tuple[Section, ...]:
+def scripts_of(plan: Json, incident: Incident) -> tuple[DocumentSection, ...]:
     """The approved scripts of the scenario; no section if it has none."""
     blocks = tuple(_script_blocks(plan, incident))
-    return (Section("Scripts", blocks),) if blocks else ()
+    return (DocumentSection("Scripts", blocks),) if blocks else ()
 
 
 def _script_blocks(plan: Json, incident: Incident) -> Iterator[Block]:

@@ -19,7 +19,7 @@ from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.report import Report
 from threefold.protect.leader.production_choice import require_production
 from threefold.settings.components import Components, journal_of
-from threefold.ui.printing.protection_words import Drills, Fault, Level, measured_findings
+from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason, measured_findings
 
 _Status = Callable[[], Awaitable[ProtectionStatus]]
 
@@ -43,12 +43,16 @@ async def _measure(read: _Status) -> Measured:
     """Measure the findings about the protection and the last drill, in the words that the CRM's page also uses."""
     status = await read()
     found = status.drills
-    drills = Drills(found.history.passed_at, tuple(Fault(each.text) for each in status.drill_faults)) if found else None
-    faults = [Fault(each.text) for each in status.assessment.reasons]
+    drills = (
+        DrillVerdict(found.history.passed_at, tuple(StatusReason(each.text) for each in status.drill_faults))
+        if found
+        else None
+    )
+    faults = [StatusReason(each.text) for each in status.assessment.reasons]
     return Measured(_texts(Level(status.assessment.protection), faults, drills), status.at)
 
 
-def _texts(level: Level, faults: Sequence[Fault], drills: Drills | None) -> tuple[str, ...]:
+def _texts(level: Level, faults: Sequence[StatusReason], drills: DrillVerdict | None) -> tuple[str, ...]:
     return tuple(each.text for each in measured_findings(level, faults, drills))
 
 

@@ -30,7 +30,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_name, segment_no, segment_start
@@ -81,7 +81,7 @@ class PgWal:
     ``history`` is the log's history of timelines, which determines the names of the files.
     """
 
-    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account) -> None:
+    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: ServerAccount) -> None:
         self.folder = pg_wal
         self.size = segment_size
         self.history = history
@@ -166,7 +166,7 @@ class PgWal:
         return with_forms(self.read(start, end), start, self.tablespace_records(start, end), self.size, original=True)
 
 
-def put_histories(pg_wal: Path, files: Mapping[int, bytes], owner: Account) -> None:
+def put_histories(pg_wal: Path, files: Mapping[int, bytes], owner: ServerAccount) -> None:
     """Write the timelines' ``.history`` files that the standby lacks into its ``pg_wal``.
 
     Raises ForeignCopy if the standby has another history for one of these timelines.

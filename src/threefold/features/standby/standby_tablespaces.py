@@ -19,7 +19,7 @@ from typing import Final
 
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.postgres.server.folders import links, running_folders, set_writable
 from threefold.postgres.wal.layout import PAGE_BYTES, parse_segment_name
 from threefold.postgres.wal.record_search import RecordType, WholeRecord, find_records, patches
@@ -93,7 +93,7 @@ def remove_links(data_dir: Path, oids: Collection[int]) -> None:
                     folder.rmdir()
 
 
-def place_tablespaces(data_dir: Path, segment_size: int, owner: Account) -> tuple[Lsn, bool]:
+def place_tablespaces(data_dir: Path, segment_size: int, owner: ServerAccount) -> tuple[Lsn, bool]:
     """Give each tablespace that the WAL in ``pg_wal`` creates a folder of the standby, and rewrite its record.
 
     No server may run. Returns the start of the last CREATE TABLESPACE, or 0, and whether anything was changed. A record
@@ -139,7 +139,7 @@ def _read(path: Path, offset: int, length: int) -> bytes:
         return file.read(length)
 
 
-def _link(data_dir: Path, oid: int, owner: Account) -> bool:
+def _link(data_dir: Path, oid: int, owner: ServerAccount) -> bool:
     """Create a folder for a tablespace and its link in ``pg_tblspc``; return False if the link exists already."""
     link, parent = data_dir / "pg_tblspc" / str(oid), own_folder(data_dir)
     if os.path.lexists(link):

@@ -12,7 +12,7 @@ from pathlib import Path
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.disk.atomic_file import Owner, replace_file
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.recover.postgresql_conf import own_rules
 
@@ -49,7 +49,7 @@ def application_name(site: str) -> str:
     return f"threefold_standby_{site}"
 
 
-def primary_conninfo(conninfo: str, *, site: str, passfile: Path, owner: Account) -> str:
+def primary_conninfo(conninfo: str, *, site: str, passfile: Path, owner: ServerAccount) -> str:
     """Build the primary_conninfo with which the standby streams from the primary at ``conninfo``.
 
     The password is not in the result: it is written to ``passfile``, for the user ``owner``. Raises BadInput.
@@ -92,7 +92,7 @@ def _parts(conninfo: str) -> dict[str, str]:
     return {name: str(value) for name, value in conninfo_to_dict(conninfo).items() if value is not None}
 
 
-def _write_passfile(path: Path, password: str, owner: Account) -> None:
+def _write_passfile(path: Path, password: str, owner: ServerAccount) -> None:
     """Write a libpq password file that gives this password for every server, for the user ``owner``."""
     escaped = password.replace("\\", "\\\\").replace(":", "\\:")
     replace_file(path, f"*:*:*:*:{escaped}\n", owner=Owner(owner.uid, owner.gid) if os.geteuid() == 0 else None)

@@ -37,7 +37,7 @@ from threefold.features.standby.standby_runner import StandbyPlace, StandbyRunne
 from threefold.features.standby.standby_tablespaces import own_folder, remove_links
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.binaries import Account, major_of
+from threefold.postgres.binaries import ServerAccount, major_of
 from threefold.postgres.server.control import Control, read_control
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import records, segment_no, segment_start
@@ -50,7 +50,7 @@ from threefold.recover.server_settings.configure import write_files
 _RECORD_BYTES = 64 * 1024  # a checkpoint record has about 120 bytes
 
 
-async def why_rebuild_needed(control: Control, log: OpenLog, pg_wal: Path, owner: Account) -> str:
+async def why_rebuild_needed(control: Control, log: OpenLog, pg_wal: Path, owner: ServerAccount) -> str:
     """Return the reason why a former primary has to be rebuilt to become a standby, or "" if it can follow as it is.
 
     It needs no rebuild if the log has all of its WAL. After a clean shutdown, the last record of a primary is that of

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.network.http_client import Request, send
+from threefold.kernel.network.http_client import HttpRequest, send
 from threefold.kernel.report import Report
 
 INTERVAL_S: Final = (2.0, 30.0)  # [alerts] delay, within these limits
@@ -24,7 +24,7 @@ async def call_heartbeat(url: str, findings: Sequence[str] = ()) -> None:
     Raises Unavailable, without the URL in its text.
     """
     headers = {"Threefold-Findings": ", ".join(map(quote, findings[:_MAX_FINDINGS]))} if findings else {}
-    response = await send(Request("GET", url, headers, proxy=True), _TIMEOUT_S)
+    response = await send(HttpRequest("GET", url, headers, proxy=True), _TIMEOUT_S)
     if not response.accepted:
         raise Unavailable(f"HTTP status {response.status}")
 

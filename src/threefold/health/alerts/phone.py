@@ -14,7 +14,7 @@ from typing import Final
 from threefold.health.alerts.channels import SOCKET_TIMEOUT_S
 from threefold.health.alerts.messages import Message
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.network.http_client import Request, timed_out, try_connection
+from threefold.kernel.network.http_client import HttpRequest, timed_out, try_connection
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.kernel.protocols.phone_address import PhoneAddress
 
@@ -31,7 +31,7 @@ class Phone:
 
     def try_connection(self) -> None:
         """Test that the service accepts a connection. Raises Unavailable."""
-        try_connection(Request("POST", self.address.server, proxy=True), SOCKET_TIMEOUT_S)
+        try_connection(HttpRequest("POST", self.address.server, proxy=True), SOCKET_TIMEOUT_S)
 
     def send(self, message: Message) -> None:
         """Block until the service has accepted the message. Raises Unavailable."""

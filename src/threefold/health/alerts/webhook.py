@@ -11,7 +11,7 @@ from threefold.health.alerts.channels import SOCKET_TIMEOUT_S
 from threefold.health.alerts.messages import Message
 from threefold.health.alerts.webhook_formats import Format, body_of, format_of, is_from_ntfy, refusal_in
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.network.http_client import Request, send_blocking, try_connection
+from threefold.kernel.network.http_client import HttpRequest, send_blocking, try_connection
 from threefold.kernel.protocols.webhook import webhook_headers
 
 _ANSWER_BYTES: Final = 4096
@@ -29,7 +29,7 @@ class Webhook:
 
         It gets no request, because a receiver can take any request for an alert.
         """
-        try_connection(Request("POST", self.url, proxy=True), SOCKET_TIMEOUT_S)
+        try_connection(HttpRequest("POST", self.url, proxy=True), SOCKET_TIMEOUT_S)
 
     def send(self, message: Message, now: datetime) -> None:
         """Post a message to the webhook. Raises Unavailable.
@@ -39,7 +39,7 @@ class Webhook:
         body = body_of(message, self.form or format_of(self.url))
         headers = webhook_headers(message.id, body, self.secret, now)
         max_bytes = _ANSWER_BYTES if message.event == "test" else 0
-        response = send_blocking(Request("POST", self.url, headers, body, max_bytes, proxy=True), SOCKET_TIMEOUT_S)
+        response = send_blocking(HttpRequest("POST", self.url, headers, body, max_bytes, proxy=True), SOCKET_TIMEOUT_S)
         if not response.accepted:
             raise Unavailable(f"HTTP status {response.status}")
         if refusal := refusal_in(response.body):

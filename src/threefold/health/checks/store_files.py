@@ -13,7 +13,7 @@ from threefold.health.checks.context import Context
 from threefold.health.rules.cause_words import plain
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.stores.sftp.address import SftpAddress, sftp_address
-from threefold.storage.stores.store import Obstacle, Trouble, Unknown, obstacles_of
+from threefold.storage.stores.store import Trouble, Unknown, UnusablePath, obstacles_of
 
 KIND: Final = "store-file"
 _CONSEQUENCE: Final = "the other two stores work on, but this one may not help after a disaster"
@@ -33,7 +33,7 @@ async def check_stores(context: Context) -> list[Finding]:
     return findings
 
 
-def obstacle_finding(store: str, address: SftpAddress, obstacles: Sequence[Obstacle]) -> Finding:
+def obstacle_finding(store: str, address: SftpAddress, obstacles: Sequence[UnusablePath]) -> Finding:
     """Name a store's first obstacle. The remedy deletes nothing, and repairs wrong rights of all files at once."""
     first = obstacles[0]
     path = _for_shell(first.path, address)

@@ -11,7 +11,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
-from threefold.postgres.host_choice import HostState, Role, conflict, writable
+from threefold.postgres.host_choice import HostRole, HostState, conflict, writable
 from threefold.postgres.hosts import SURVEY_S, HostWatch, has_several
 
 WRITABLE: Final = Metric(
@@ -58,7 +58,7 @@ class WritableServers:
             self.hosts = ()
 
     def samples(self) -> Iterator[Sample]:
-        if any(each.role is not Role.UNKNOWN for each in self.hosts):
+        if any(each.role is not HostRole.UNKNOWN for each in self.hosts):
             names = sorted(each.host.name for each in writable(self.hosts))
             yield WRITABLE.of(len(names), servers=", ".join(names))
 

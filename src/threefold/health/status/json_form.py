@@ -24,7 +24,7 @@ from threefold.protect.reports.leader_beacon import PACE_FIELDS, LeaderStatus, l
 from threefold.protect.reports.lost_commits import Loss, LossCount
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints, points_json
-from threefold.storage.vault.chunk_store import Catalogue
+from threefold.storage.vault.chunk_store import SnapshotCatalogue
 
 
 def status_json(whole: SystemStatus) -> dict[str, Any]:
@@ -36,7 +36,7 @@ def status_json(whole: SystemStatus) -> dict[str, Any]:
         "leader": _leader_facts(status),
         "beacon_age_seconds": None if age is None else round(age, 1),
         **points_json(
-            points if isinstance(points, RecoveryPoints) else RecoveryPoints(None, Catalogue((), {}, (), ()))
+            points if isinstance(points, RecoveryPoints) else RecoveryPoints(None, SnapshotCatalogue((), {}, (), ()))
         ),
         "trouble": "" if isinstance(points, RecoveryPoints) else points.message,
         **_sites_facts(status.sites, status.assessment),

@@ -21,7 +21,7 @@ from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
 from threefold.storage.stores.sftp.connection import acquire_link
 from threefold.storage.stores.sftp.failures import LoginRefused, SftpFailure
-from threefold.storage.stores.sftp.folder import Folder, is_part_of_key, read_entries
+from threefold.storage.stores.sftp.folder import RemoteFolder, is_part_of_key, read_entries
 from threefold.storage.stores.sftp.login import experience_of, login_of
 from threefold.storage.stores.sftp.session import Exchange
 from threefold.storage.stores.store import Unknown
@@ -86,7 +86,7 @@ async def _other_folder(exchange: Exchange, own: str) -> str:
         if not waiting:
             break
         path, depth = waiting.pop(0)
-        folder = Folder(path)
+        folder = RemoteFolder(path)
         marker, log = await exchange.in_order(packets.stat(folder.marker), packets.stat(folder.path(FORMAT)))
         if marker.ok and log.ok and path != own:
             return path
@@ -98,7 +98,7 @@ async def _other_folder(exchange: Exchange, own: str) -> str:
     return ""
 
 
-def _folders_among(entries: dict[str, packets.Attributes]) -> Iterator[str]:
+def _folders_among(entries: dict[str, packets.FileAttributes]) -> Iterator[str]:
     return (name for name in sorted(entries) if entries[name].is_folder and is_part_of_key(name))
 
 

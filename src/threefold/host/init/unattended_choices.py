@@ -16,7 +16,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.parsing.text_file import plain_blanks
 from threefold.kernel.protocols.phone_address import EXAMPLES, names_phone
-from threefold.settings.sections.alerts import REFERENCE_PREFIXES, Alerts
+from threefold.settings.sections.alerts import REFERENCE_PREFIXES, AlertsSection
 from threefold.settings.sections.values import wait_limit
 
 URL_KEYS: Final = ("phone", "webhook", "heartbeat")
@@ -68,7 +68,7 @@ class Unattended:
         """Validate the choices. Raises BadInput with the name of the invalid option."""
         try:
             wait_limit(self.max_wait)
-            Alerts(**self._alerts() | ({"smtp_password": "env:X"} if self.smtp_password else {}))
+            AlertsSection(**self._alerts() | ({"smtp_password": "env:X"} if self.smtp_password else {}))
         except ValidationError as error:
             problem = error.errors(include_url=False, include_input=False)[0]
             option = _OPTIONS.get(str(problem["loc"][0]), "") if problem["loc"] else ""

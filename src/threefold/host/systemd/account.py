@@ -18,18 +18,18 @@ from threefold.host.systemd.units import Runtime, Service
 from threefold.kernel.disk.variables_file import read_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.user_shell import SYSTEM_PATH
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 
 
-def find_account(name: str) -> Account | None:
+def find_account(name: str) -> ServerAccount | None:
     try:
         entry = pwd.getpwnam(name)
     except KeyError:
         return None
-    return Account(name, entry.pw_uid, entry.pw_gid)
+    return ServerAccount(name, entry.pw_uid, entry.pw_gid)
 
 
-def create_account(runtime: Runtime) -> Account:
+def create_account(runtime: Runtime) -> ServerAccount:
     """Create a system user that cannot log in. Raises ThreefoldError."""
     shell = shutil.which("nologin", path=SYSTEM_PATH) or "/bin/false"
     options = ["--system", "--user-group", "--home-dir", str(runtime.state_dir), "--shell", shell]
@@ -52,7 +52,7 @@ def missing_paths(services: Sequence[Service], runtime: Runtime) -> dict[Path, b
     return {path: is_folder for path, is_folder in sorted(wanted.items()) if not os.path.lexists(path)}
 
 
-def create_paths(paths: dict[Path, bool], runtime: Runtime, account: Account) -> None:
+def create_paths(paths: dict[Path, bool], runtime: Runtime, account: ServerAccount) -> None:
     """Create the folders (True) and files (False) of the services, owned by their user. Raises BadInput."""
     for path, is_folder in paths.items():
         try:
@@ -69,7 +69,7 @@ def create_paths(paths: dict[Path, bool], runtime: Runtime, account: Account) ->
             raise BadInput(f"cannot create {path}: {error.strerror}", hint="choose another folder") from None
 
 
-def check_program(runtime: Runtime, account: Account) -> None:
+def check_program(runtime: Runtime, account: ServerAccount) -> None:
     """Check that the services' user can run Threefold.
 
     Raises BadInput, typically for a Python or a virtual environment in another user's home folder.
@@ -82,7 +82,7 @@ def check_program(runtime: Runtime, account: Account) -> None:
         )
 
 
-def run_threefold(runtime: Runtime, account: Account, *arguments: str) -> str:
+def run_threefold(runtime: Runtime, account: ServerAccount, *arguments: str) -> str:
     """Run a command as a service would. Returns why it failed; empty if it succeeded."""
     return _failure([str(runtime.python), "-P", "-m", "threefold", *arguments], account)
 
@@ -99,7 +99,7 @@ def run_trial(services: Sequence[Service], runtime: Runtime, *arguments: str) ->
     return _failure(command, find_account(runtime.user), variables)
 
 
-def check_access(services: Sequence[Service], runtime: Runtime, account: Account) -> None:
+def check_access(services: Sequence[Service], runtime: Runtime, account: ServerAccount) -> None:
     """Check that the services' user can read and write the paths that they need.
 
     Raises BadInput with all paths that the user cannot read, else with one that it cannot write.
@@ -115,7 +115,7 @@ def check_access(services: Sequence[Service], runtime: Runtime, account: Account
             )
 
 
-def check_reads(reads: Sequence[Path], account: Account) -> None:
+def check_reads(reads: Sequence[Path], account: ServerAccount) -> None:
     """Raise BadInput, with the command that corrects it, unless the user can read all these files."""
     if closed := [path for path in reads if not _may(account, "-r", path)]:
         for path in closed:
@@ -125,23 +125,23 @@ def check_reads(reads: Sequence[Path], account: Account) -> None:
         raise BadInput(f"the user {account.name} cannot read {closed[0]}{more}", hint=_grant(closed, account))
 
 
-def _grant(paths: Sequence[Path], account: Account, *options: str) -> str:
+def _grant(paths: Sequence[Path], account: ServerAccount, *options: str) -> str:
     """The commands that give the user these paths."""
     folders = sorted({str(folder) for path in paths for folder in _closed_parents(path, account)})
     chown = shlex.join(["chown", *options, f"{account.name}:", *map(str, paths)])
     return f"{chown} && {shlex.join(['chmod', 'o+x', *folders])}" if folders else chown
 
 
-def _closed_parents(path: Path, account: Account) -> list[Path]:
+def _closed_parents(path: Path, account: ServerAccount) -> list[Path]:
     existing = [each for each in {*path.parents, *path.resolve().parents} if os.path.lexists(each)]
     return [each for each in existing if not each.stat().st_mode & 0o001 and not _may(account, "-x", each)]
 
 
-def _may(account: Account, right: str, path: Path) -> bool:
+def _may(account: ServerAccount, right: str, path: Path) -> bool:
     return not _failure(["test", right, str(path)], account)
 
 
-def _failure(command: list[str], account: Account | None, variables: Mapping[str, str] | None = None) -> str:
+def _failure(command: list[str], account: ServerAccount | None, variables: Mapping[str, str] | None = None) -> str:
     try:
         done = subprocess.run(
             command,

@@ -22,7 +22,7 @@ from typing import Final
 from threefold.host.systemd.database_starters import Starter
 from threefold.host.systemd.unit_folder import write_unit
 from threefold.kernel.output.sql_text import setting_list
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.postgres.server.process import Server
 from threefold.recover.machine.clusters import RULE_FILES, Cluster, clusters_folder
 from threefold.recover.postgresql_conf import conf_lines, effective, of_file
@@ -85,7 +85,7 @@ def config_text(cluster: Cluster) -> str:
     return _HEADER + _ADVICE + conf_lines(settings)
 
 
-def use_recovered_config(cluster: Cluster, owner: Account, variables: Mapping[str, str], undo: ExitStack) -> None:
+def use_recovered_config(cluster: Cluster, owner: ServerAccount, variables: Mapping[str, str], undo: ExitStack) -> None:
     """Create the cluster, or make it read the data folder's files. Its former files are renamed."""
     for folder in reversed((cluster.config, *cluster.config.parents)):
         if not folder.exists():

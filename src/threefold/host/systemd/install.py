@@ -27,7 +27,7 @@ from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systemd_runs
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.settings.home import Home
 
 _POLL_S: Final = 0.25
@@ -54,7 +54,7 @@ class Installation:
     changes: dict[str, str]
     replaced: list[str]
     new_paths: dict[Path, bool]
-    account: Account | None  # None: the user does not exist yet
+    account: ServerAccount | None  # None: the user does not exist yet
 
 
 def plan_installation(
@@ -103,7 +103,7 @@ def check_installation(plan: Installation) -> bool:
     return plan.account is not None
 
 
-def prepare_host(plan: Installation) -> Account:
+def prepare_host(plan: Installation) -> ServerAccount:
     """Create the user and its folders. Raises BadInput if the services could not work as that user."""
     require_root()
     if shutil.which("systemctl") is None:

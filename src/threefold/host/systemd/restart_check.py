@@ -23,7 +23,7 @@ from threefold.kernel.disk.variables_file import usable_variables
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.hints import as_typed
 from threefold.kernel.output.user_shell import calling_shell, naming_settings
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.settings.components import primary_of, store_configs
 from threefold.settings.master_keys import keyring_from, opener_of_environment
 from threefold.settings.sections.sections import Settings, load
@@ -92,7 +92,7 @@ def _read_as_at_start(config: Path, unit: InstalledUnit) -> None:
             keyring_from(settings)
 
 
-def _plain_account(unit: InstalledUnit) -> Account | None:
+def _plain_account(unit: InstalledUnit) -> ServerAccount | None:
     """Return the unit's user, unless a drop-in or a capability can give the service other rights."""
     rights = _RIGHTS.findall(systemctl("cat", unit.name))
     return find_account(unit.user) if rights == [f"User={unit.user}"] else None

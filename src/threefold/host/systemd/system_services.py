@@ -32,7 +32,7 @@ from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.file_paths import files_folder, folders_written_at
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings, Site
-from threefold.settings.sections.web import Console
+from threefold.settings.sections.web import ConsoleSection
 from threefold.storage.stores.environment import EXPECTED_IDENTITY
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
@@ -438,7 +438,7 @@ def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
         reloads=False,
         port=None,
     )
-    return _with_console_folder(merged, console_folder_of(Console(), systems_dir, None))
+    return _with_console_folder(merged, console_folder_of(ConsoleSection(), systems_dir, None))
 
 
 def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:

@@ -94,7 +94,7 @@ def check_hand_over(folder: Path, plan: Installation) -> None:
         )
 
 
-async def await_firewalls(folder: Path, role: policy.Role = policy.Role.COMMAND) -> None:
+async def await_firewalls(folder: Path, role: policy.CallerRole = policy.CallerRole.COMMAND) -> None:
     """Wait until the firewalls of the SFTP stores leave room for a process in that role; by default for a trial."""
     await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp}, role)
 
@@ -120,7 +120,7 @@ async def start_services(plan: Installation, of_up: Path | None, clock: Clock, n
 async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Return when `up` has ended, with the units that were started. Raises ThreefoldError."""
     started = [*_units(plan, Role.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
-    await await_firewalls(folder, policy.Role.HAND_OVER)
+    await await_firewalls(folder, policy.CallerRole.HAND_OVER)
     note("starting the services beside `threefold up`")
     try:
         await _start(started, clock)

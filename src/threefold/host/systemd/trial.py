@@ -20,7 +20,7 @@ from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.settings.components import Components, active_site_reader, open_parts, primary_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 from threefold.storage.stores.store import Unknown
 
 _TAKE_OVER_S: Final = 45.0
@@ -29,7 +29,7 @@ _FIRST_SCAN_S: Final = 300.0  # a files agent compares its folders with the stor
 
 async def try_services(config: Path, standbys: Sequence[str]) -> None:
     """Use the stores and the primary, and wait for each of the standbys. Raises ThreefoldError."""
-    async with connecting_as(Role.COMMAND), open_parts(load(config)) as parts:
+    async with connecting_as(CallerRole.COMMAND), open_parts(load(config)) as parts:
         await _read_stores(parts)
         active = await active_site_reader(parts)()
     primary = ExistingPrimary((active.primary or primary_of(parts.settings)).dsn)

@@ -48,7 +48,7 @@ _HINT: Final = "write each variable as VARIABLE='value', and each comment on a l
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class VariableLine:
     """A line with its end, or several that a value in quotes spans. ``value`` is None if it sets no variable."""
 
     number: int
@@ -58,7 +58,7 @@ class Line:
     fault: str = ""  # follows "line 3"
 
 
-def lines_of(text: str, *, for_systemd: bool = False) -> Iterator[Line]:
+def lines_of(text: str, *, for_systemd: bool = False) -> Iterator[VariableLine]:
     """Divide the whole text into lines. A faulty line does not affect the next one."""
     position = 0
     number = 1
@@ -73,8 +73,8 @@ def lines_of(text: str, *, for_systemd: bool = False) -> Iterator[Line]:
         number += len(_LINE_END.findall(line.text))
 
 
-def _assignment(number: int, found: re.Match[str], *, for_systemd: bool) -> Line:
-    line = Line(number, found[0], found["name"])
+def _assignment(number: int, found: re.Match[str], *, for_systemd: bool) -> VariableLine:
+    line = VariableLine(number, found[0], found["name"])
     if for_systemd and (fault := _fault_for_systemd(found)):
         return replace(line, fault=fault)
     if found["single"] is not None:
@@ -118,13 +118,15 @@ def _fault_without_quotes(value: str) -> str:
     return ""
 
 
-def _other_line(number: int, text: str) -> Line:
+def _other_line(number: int, text: str) -> VariableLine:
     content = stripped(text)
     if _WITHOUT_EFFECT.fullmatch(content):
-        return Line(number, text)
+        return VariableLine(number, text)
     if opened := _OPENING_QUOTE.match(text.lstrip("\ufeff \t")):
-        return Line(number, text, opened[1], fault="has a quote that is not closed, or text after the closing quote")
-    return Line(number, text, fault="is not an assignment")
+        return VariableLine(
+            number, text, opened[1], fault="has a quote that is not closed, or text after the closing quote"
+        )
+    return VariableLine(number, text, fault="is not an assignment")
 
 
 def read_variables(file: Path, *, for_systemd: bool = False) -> dict[str, str]:
@@ -176,7 +178,7 @@ def _text_of(file: Path) -> str:
     return data.decode()
 
 
-def _error(file: Path, line: Line) -> BadInput:
+def _error(file: Path, line: VariableLine) -> BadInput:
     return BadInput(f"{file}: line {line.number} {line.fault}", hint=_HINT)
 
 

@@ -39,7 +39,7 @@ _PIECE_BYTES: Final = 256 << 10  # httpx copies the rest of a piece after each p
 _EXCERPT_WAIT_S: Final = 0.5
 
 
-class Fault(StrEnum):
+class RequestFault(StrEnum):
     """Why a request has no response, although it may have been sent."""
 
     TIMEOUT = "no answer"
@@ -59,12 +59,12 @@ class NotSent(Unavailable, kind="Unavailable"):
 class NoAnswer(Unavailable, kind="Unavailable"):
     """The request timed out, or the connection ended after it was sent: the receiver may have carried it out."""
 
-    def __init__(self, message: str, *, hint: str = "", fault: Fault = Fault.TIMEOUT) -> None:
+    def __init__(self, message: str, *, hint: str = "", fault: RequestFault = RequestFault.TIMEOUT) -> None:
         super().__init__(message, hint=hint)
         self.fault = fault
 
 
-class Reading(Enum):
+class ResponseReading(Enum):
     """When a response counts as received."""
 
     TO_LIMIT = auto()  # at the end of its body, or after ``max_bytes``
@@ -73,7 +73,7 @@ class Reading(Enum):
 
 
 @dataclass(frozen=True, slots=True, repr=False)
-class Request:
+class HttpRequest:
     """An HTTP request, with the rules for its connection and for reading its response.
 
     Credentials in ``url`` are sent as Basic authentication. Its path and query are not normalised.
@@ -84,7 +84,7 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes | None = None
     max_bytes: int = 0  # of the response's body
-    reading: Reading = Reading.TO_LIMIT
+    reading: ResponseReading = ResponseReading.TO_LIMIT
     tls: ssl.SSLContext | None = None  # None: the system's certificate authorities
     proxy: bool = False  # whether HTTP_PROXY, HTTPS_PROXY and NO_PROXY apply
     address: str = ""  # the IP address to connect to, without a lookup and without a proxy
@@ -108,7 +108,7 @@ class Response:
         return json.loads(self.body)
 
 
-async def send(request: Request, timeout_s: float) -> Response:
+async def send(request: HttpRequest, timeout_s: float) -> Response:
     """Send an HTTP request once, and return its response within ``timeout_s`` in total.
 
     Nothing is sent after that time, or after a cancellation. Raises NotSent if the receiver has not got the request,
@@ -126,7 +126,7 @@ async def send(request: Request, timeout_s: float) -> Response:
         exchange.end()
 
 
-def send_blocking(request: Request, timeout_s: float) -> Response:
+def send_blocking(request: HttpRequest, timeout_s: float) -> Response:
     """Send an HTTP request once, and block the calling thread until the response arrives.
 
     Unlike in `send`, ``timeout_s`` limits each wait, and not the total time. Raises NotSent or NoAnswer.
@@ -135,7 +135,7 @@ def send_blocking(request: Request, timeout_s: float) -> Response:
     return _Exchange(request, timeout_s).run()
 
 
-def try_connection(request: Request, timeout_s: float) -> None:
+def try_connection(request: HttpRequest, timeout_s: float) -> None:
     """Connect to the request's server or proxy, verify its certificate, and close. Blocks, and raises NotSent."""
     server = urlsplit(_proxy_for(request) or request.url)
     secure = server.scheme == "https"
@@ -150,7 +150,7 @@ def try_connection(request: Request, timeout_s: float) -> None:
 
 def timed_out(timeout_s: float) -> NoAnswer:
     """Build the error for a request that had no response within ``timeout_s``."""
-    return NoAnswer(f"{Fault.TIMEOUT} within {timeout_s:g} s")
+    return NoAnswer(f"{RequestFault.TIMEOUT} within {timeout_s:g} s")
 
 
 @cache
@@ -169,7 +169,7 @@ def _load() -> None:
 class _Exchange:
     """One request and its response. Another thread may call `end` at any time."""
 
-    def __init__(self, request: Request, timeout_s: float) -> None:
+    def __init__(self, request: HttpRequest, timeout_s: float) -> None:
         self._request, self._timeout_s = replace(request, body=None), timeout_s
         self._body = request.body  # `end` drops it: connecting cannot be interrupted, and the body may be large
         self._timeouts = dict.fromkeys(("connect", "write", "read"), timeout_s)
@@ -242,17 +242,19 @@ class _Exchange:
         import httpx  # noqa: PLC0415
 
         limit, reading, body = self._request.max_bytes, self._request.reading, bytearray()
-        if reading is Reading.EXCERPT:
+        if reading is ResponseReading.EXCERPT:
             self._timeouts["read"] = _EXCERPT_WAIT_S
             with suppress(httpx.HTTPError, OSError):
                 body += next(pieces, b"")[:limit]
         else:
-            while (reading is Reading.TO_END or len(body) < limit) and (piece := next(pieces, None)) is not None:
+            while (reading is ResponseReading.TO_END or len(body) < limit) and (
+                piece := next(pieces, None)
+            ) is not None:
                 body += piece[: limit - len(body)]
         return bytes(body)
 
 
-def _proxy_for(request: Request) -> str:
+def _proxy_for(request: HttpRequest) -> str:
     """Return the URL of the environment's proxy for this request, or "" for a direct connection."""
     from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - as slow to import as httpx
 
@@ -263,7 +265,7 @@ def _proxy_for(request: Request) -> str:
     return f"http://{proxy}" if proxy and "://" not in proxy else proxy
 
 
-def _transport(request: Request, proxy: str) -> httpx.HTTPTransport:
+def _transport(request: HttpRequest, proxy: str) -> httpx.HTTPTransport:
     """Create the httpx transport for one request, with its TLS settings and its proxy.
 
     Each TLS context is given, because httpx would trust certifi's authorities instead of the system's.
@@ -298,7 +300,7 @@ def _failure(error: Exception, timeout_s: float, *, proxied: bool) -> NotSent | 
         case httpx.InvalidURL() | httpx.UnsupportedProtocol() | httpx.LocalProtocolError() | ValueError():
             return NotSent("invalid URL or header")
         case httpx.RemoteProtocolError() if not str(error).startswith(("Server disconnected", "peer closed")):
-            fault = Fault.TOO_LONG if "too long" in str(error) else Fault.NOT_HTTP
+            fault = RequestFault.TOO_LONG if "too long" in str(error) else RequestFault.NOT_HTTP
         case _:
-            fault = Fault.CLOSED
+            fault = RequestFault.CLOSED
     return NoAnswer(str(fault), fault=fault)

@@ -21,7 +21,7 @@ _MIN_OLD_S: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Sender:
+class SendingSite:
     """The site that sends a request.
 
     ``epoch`` is that of its leader. It grows with each take-over, so the desk can refuse a site that was replaced.
@@ -34,7 +34,7 @@ class Sender:
 
 
 @dataclass(frozen=True, slots=True)
-class Heartbeat:
+class SiteHeartbeat:
     """Says that the site's database runs.
 
     ``history`` changes with each recovery and fail-over. ``failure`` says why a scheduled feed has just failed.

@@ -36,7 +36,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Credentials:
+class OAuthCredentials:
     """The values of a section [*.oauth], with its secrets read. "" means absent."""
 
     token_url: str
@@ -55,7 +55,7 @@ class Tokens:
     the settings, for hints.
     """
 
-    def __init__(self, credentials: Callable[[], Credentials], user: str, section: str, clock: Clock) -> None:
+    def __init__(self, credentials: Callable[[], OAuthCredentials], user: str, section: str, clock: Clock) -> None:
         self._credentials = credentials
         self._user = user
         self._section = section
@@ -110,7 +110,7 @@ class Tokens:
                 log_event("the provider replaced the refresh token", level="warning", hint=hint)
             self._rotated = {given.refresh_token: str(replacement)}
 
-    def _form(self, given: Credentials) -> dict[str, str]:
+    def _form(self, given: OAuthCredentials) -> dict[str, str]:
         """Build the fields of a token request: for a service account, a refresh token, or client credentials."""
         if given.service_account_key:
             return {"grant_type": "urn:ietf:params:oauth:grant-type:jwt-bearer", "assertion": self._assertion(given)}
@@ -120,7 +120,7 @@ class Tokens:
             return {"grant_type": "refresh_token", "refresh_token": latest, "scope": given.scope, **client}
         return {"grant_type": "client_credentials", "scope": given.scope or _MICROSOFT_SCOPE, **client}
 
-    def _assertion(self, given: Credentials) -> str:
+    def _assertion(self, given: OAuthCredentials) -> str:
         """Sign the JWT with which a service account asks to act as the user (RFC 7523)."""
         from joserfc import errors, jwk, jwt  # noqa: PLC0415 - slow to import, and only this grant needs it
 
@@ -139,14 +139,14 @@ class Tokens:
                 hint="refer to the whole JSON file, which has client_email and private_key",
             ) from None
 
-    def _request(self, given: Credentials, form: Mapping[str, str]) -> dict[str, Any]:
+    def _request(self, given: OAuthCredentials, form: Mapping[str, str]) -> dict[str, Any]:
         """Post ``form`` to the token server, and return its JSON answer, which has a valid access token.
 
         Raises Unavailable otherwise, with the server's reason and without secrets.
         """
         host, body = urlsplit(given.token_url).netloc, urlencode(form).encode()
         what = f"cannot get an OAuth token from {host}"
-        request = http_client.Request(
+        request = http_client.HttpRequest(
             "POST", given.token_url, _HEADERS, body, _MAX_RESPONSE_BYTES, tls=given.tls, proxy=not is_loopback(host)
         )
         hint = f"if this lasts, check the network and token_url in [{self._section}]"

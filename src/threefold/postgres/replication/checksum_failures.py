@@ -25,7 +25,7 @@ _GLOBAL_TABLESPACE: Final = 1664
 
 
 @dataclass(frozen=True, slots=True)
-class RelationFile:
+class RelationDataFile:
     """A data file of a table or an index. ``number`` is the relation's file number.
 
     ``path`` has the same form as in the backup manifest. ``database`` is 0 for a shared catalog.
@@ -41,7 +41,7 @@ class RelationFile:
 class FailedFile:
     """A file in which ``pages`` pages have a wrong checksum. ``blocks`` are the first five of them at most."""
 
-    file: RelationFile
+    file: RelationDataFile
     pages: int
     blocks: tuple[int, ...]
 
@@ -53,8 +53,8 @@ def failed_files(warnings: Iterable[str], tablespaces: Sequence[tuple[int, str]]
     """
     patterns = [(0, _IN_DATA_FOLDER)]
     patterns += [(oid, re.compile(re.escape(location) + _IN_TABLESPACE, re.ASCII)) for oid, location in tablespaces]
-    blocks: dict[RelationFile, list[int]] = {}
-    totals: dict[RelationFile, int] = {}
+    blocks: dict[RelationDataFile, list[int]] = {}
+    totals: dict[RelationDataFile, int] = {}
     for warning in warnings:
         # The longest match: one location can be the end of another.
         matches = [(oid, match) for oid, pattern in patterns if (match := pattern.search(warning))]
@@ -72,9 +72,9 @@ def failed_files(warnings: Iterable[str], tablespaces: Sequence[tuple[int, str]]
     return tuple(FailedFile(file, totals.get(file, len(found)), tuple(found)) for file, found in blocks.items())
 
 
-def _file(tablespace: int, match: re.Match[str]) -> RelationFile:
+def _file(tablespace: int, match: re.Match[str]) -> RelationDataFile:
     """Identify the relation file whose path was matched in a warning. ``tablespace`` is 0 for the data folder."""
     database = int(match["database"] or 0)
     path = f"pg_tblspc/{tablespace}/{match['path']}" if tablespace else match["path"]
     in_data_folder = _DEFAULT_TABLESPACE if database else _GLOBAL_TABLESPACE
-    return RelationFile(path, tablespace or in_data_folder, database, int(match["file"]))
+    return RelationDataFile(path, tablespace or in_data_folder, database, int(match["file"]))

@@ -49,7 +49,7 @@ _PARAMETER = re.compile(r"[a-z0-9_.]{1,63}")
 
 
 @dataclass(frozen=True, slots=True)
-class Identity:
+class SystemIdentity:
     """The result of IDENTIFY_SYSTEM: the cluster, its timeline, and how far it has flushed WAL."""
 
     system_id: int
@@ -153,10 +153,10 @@ class ReplicationLink:
 
     # --- queries ---
 
-    async def identify(self) -> Identity:
+    async def identify(self) -> SystemIdentity:
         """Ask the server for its system identifier, its timeline and how far it has flushed WAL."""
         (row,) = await self._wire.rows("IDENTIFY_SYSTEM", "identifying the primary")
-        return Identity(int(text(row[0])), int(text(row[1])), Lsn.parse(text(row[2])))
+        return SystemIdentity(int(text(row[0])), int(text(row[1])), Lsn.parse(text(row[2])))
 
     async def show(self, parameter: str) -> str:
         """Return the value of a server setting as SHOW prints it, such as ``16MB`` or ``on``."""

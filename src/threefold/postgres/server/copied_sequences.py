@@ -25,10 +25,10 @@ from typing import Final
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.collations import PREPARE
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.postgres.server.unlogged_sequences import SEQUENCE_MAGIC, ZEROS, first_page
-from threefold.postgres.text_indexes import PREPARE
 from threefold.postgres.wal.layout import PAGE_BYTES
 
 MANUAL_REPAIR: Final = 'see "Sequences of a copied database" in docs/reference/postgresql.md'

@@ -26,7 +26,7 @@ import psutil
 
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.binaries import Binaries, ServerAccount, account
 from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.stale_locks import remove_if_stale
@@ -72,7 +72,7 @@ class Server:
         self.port = port
         self.host = host
         self.socket_dir = socket_dir
-        self.account: Account = account(run_as)
+        self.account: ServerAccount = account(run_as)
         self.settings = dict(settings or {})
         self.log_file = log_file or data_dir.with_name(data_dir.name + ".log")
         self._clock = clock or SystemClock()
@@ -438,7 +438,7 @@ def _wait_for_end(processes: list[psutil.Process], attempts: int) -> None:
                     process.wait(_POLL_S)
 
 
-def chown_tree(tree: Path, owner: Account) -> None:
+def chown_tree(tree: Path, owner: ServerAccount) -> None:
     """Give a folder and everything in it to ``owner``, like ``chown -R``: links change, but not their targets."""
     os.chown(tree, owner.uid, owner.gid)
     for folder, folders, files in os.walk(tree):

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.postgres.binaries import Account, Binaries
+from threefold.postgres.binaries import Binaries, ServerAccount
 
 _ENVIRONMENT: Final = ("PATH", "TZ", "TMPDIR", "LD_LIBRARY_PATH", "LD_PRELOAD")
 _FOUND: Final = re.compile(rb'found = "([0-9a-f]*)"')
@@ -42,7 +42,7 @@ class SingleUser:
 
     binaries: Binaries
     data_dir: Path
-    account: Account
+    account: ServerAccount
     settings: Mapping[str, str] = field(default_factory=dict)
     before_exec: Callable[[], None] | None = None
 

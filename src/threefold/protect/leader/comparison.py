@@ -20,7 +20,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
+from threefold.postgres.replication.connection import ReplicationLink, StreamEnd, SystemIdentity
 from threefold.postgres.replication.messages import WalData
 from threefold.postgres.server_errors import MissingFile
 from threefold.postgres.wal.layout import OtherHistory, first_whole_record_after, segment_no, segment_start
@@ -191,7 +191,9 @@ class Comparison:
             return differs or Continuation(timeline, found.end)
         return await self._differs_from_log(found, resume, identity) or resume
 
-    async def _differs_from_log(self, found: LogState, resume: Continuation, identity: Identity) -> NewPart | None:
+    async def _differs_from_log(
+        self, found: LogState, resume: Continuation, identity: SystemIdentity
+    ) -> NewPart | None:
         """Return why a new part must begin if the stores contradict the primary's new timeline or its last WAL."""
         timeline = timeline_of(found.timeline)
         if resume.timeline != timeline:
@@ -224,7 +226,7 @@ class Comparison:
     async def _differs(
         self,
         resume: Continuation,
-        identity: Identity,
+        identity: SystemIdentity,
         start: Lsn,
         before: int,
         ours: Callable[[Lsn, Lsn], Awaitable[bytes]],

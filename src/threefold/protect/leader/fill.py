@@ -35,7 +35,7 @@ from threefold.storage.quorum.bundles import entries_in
 from threefold.storage.quorum.claim import skips_numbers
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.deferred_entries import is_deferred
-from threefold.storage.quorum.document_procedures import Copies
+from threefold.storage.quorum.document_procedures import DocumentCopies
 from threefold.storage.quorum.documents import open_document
 from threefold.storage.quorum.objects import SEAL_BYTES, Codec, ObjectKind
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
@@ -78,7 +78,7 @@ class DocumentRule:
         Returns Unknown instead of None if a source did not answer. A damaged document does not keep a store from
         voting: a scrub reports it. A succession that is only obstructed does, because its absence would decide.
         """
-        copies = Copies(partial(open_document, key, keyring))
+        copies = DocumentCopies(partial(open_document, key, keyring))
         answers = await asyncio.gather(*(each.read(key) for each in sources))
         for store, answer in zip(sources, answers, strict=True):
             copies.add(store.name, answer)

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.postgres.wal.timeline import parse_history
-from threefold.storage.files.choice import Moment, Recovery, moment_json, parse_recovery
+from threefold.storage.files.choice import Moment, RecoveryRecord, moment_json, parse_recovery
 
 _PREFIX: Final = "# threefold recover: point "
 _RECORD_ALIGNMENT: Final = 8
@@ -31,14 +31,14 @@ def recovery_mark(server: str, moment: Moment, made_at: datetime, *, confirmed_e
     return f"{_PREFIX}{json.dumps(record)}\n"
 
 
-def recoveries_in(timeline: int, history_file: bytes | None) -> tuple[Recovery, ...]:
+def recoveries_in(timeline: int, history_file: bytes | None) -> tuple[RecoveryRecord, ...]:
     """Return the recoveries that the history file of a timeline records, oldest first. Raises Damaged.
 
     A record is left out if it is incomplete, or if the server has replayed more than that recovery gave it.
     """
     switches = parse_history(timeline, history_file).switches
     timelines = [*(each.timeline for each in switches), timeline]
-    found: dict[int, Recovery] = {}
+    found: dict[int, RecoveryRecord] = {}
     entries = 0
     for line in map(str.strip, (history_file or b"").decode(errors="replace").splitlines()):
         if line and not line.startswith("#"):

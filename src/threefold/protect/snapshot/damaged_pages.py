@@ -17,7 +17,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.postgres.replication.checksum_failures import FailedFile, RelationFile
+from threefold.postgres.replication.checksum_failures import FailedFile, RelationDataFile
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
@@ -146,7 +146,7 @@ async def with_relations(failed: Sequence[FailedFile], dsn: str) -> tuple[Damage
     return files if first and not others else (*files, DamagedFile("", sum(each.pages for each in others) or 1))
 
 
-async def _relation_names(files: Sequence[RelationFile], dsn: str) -> dict[str, str]:
+async def _relation_names(files: Sequence[RelationDataFile], dsn: str) -> dict[str, str]:
     """Ask the server which table or index each of these files holds, and return a description by path.
 
     Only the database is named if the role may not connect to it, or if its catalog is damaged.

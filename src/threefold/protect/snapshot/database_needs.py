@@ -13,9 +13,8 @@ from typing import Any, Final
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres.build import BUILD_OF_SERVER
-from threefold.postgres.collations import IN_USE, digests_query
+from threefold.postgres.collations import IN_USE, USES_CHAR_SIGN, digests_query
 from threefold.postgres.sql import read_only_session
-from threefold.postgres.text_indexes import USES_CHAR_SIGN
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Installation
 
 Rows = Callable[[str], Awaitable[list[dict[str, Any]]]]  # runs a query in one database; raises ThreefoldError

@@ -20,7 +20,7 @@ from typing import Final
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.replication.incremental_files import main_fork
 from threefold.postgres.replication.wal_summaries import Truncations
 from threefold.postgres.server_errors import BACKUP
@@ -90,7 +90,7 @@ class Parent:
 
 async def choose_parent(  # noqa: PLR0911 - one return for each reason to read everything
     show: Callable[[str], Awaitable[str]],
-    identity: Identity,
+    identity: SystemIdentity,
     vault: Vault,
     known: Mapping[bytes, ChunkLocation],
     incremental: Incremental,
@@ -144,7 +144,7 @@ async def _unsupported(show: Callable[[str], Awaitable[str]]) -> str:
     return ""
 
 
-async def _newest(vault: Vault, identity: Identity, part: int) -> Manifest | NoParent:
+async def _newest(vault: Vault, identity: SystemIdentity, part: int) -> Manifest | NoParent:
     """Read the manifest of the newest snapshot of this system, part and timeline, or return why there is none."""
     line = (identity.system_id, part, identity.timeline)
     try:

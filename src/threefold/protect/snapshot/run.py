@@ -34,7 +34,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.postgres_versions import require_known
 from threefold.postgres.replication.base_backup import BackupEnded, BackupEvent, BackupStarted
-from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.replication.messages import (
     ArchiveData,
     ArchiveStarted,
@@ -201,7 +201,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
 class _ServerFacts:
     """What the manifest records about the server, read before the base backup starts."""
 
-    identity: Identity
+    identity: SystemIdentity
     major: int
     segment_size: int
     data_checksums: str
@@ -217,7 +217,9 @@ async def _read_facts(link: ServerLink) -> _ServerFacts:
     return _ServerFacts(identity, major, segment_size, data_checksums)
 
 
-async def _damage_of(link: ServerLink, identity: Identity, ended: BackupEnded, dsn: str, clock: Clock) -> ServerDamage:
+async def _damage_of(
+    link: ServerLink, identity: SystemIdentity, ended: BackupEnded, dsn: str, clock: Clock
+) -> ServerDamage:
     """Describe the damaged pages that the server has reported with the end of the backup. There may be none."""
     files = () if ended.failed is None else await with_relations(ended.failed, dsn)
     role = "standby" if isinstance(link, ViaStandby) else "primary"

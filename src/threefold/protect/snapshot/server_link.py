@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.replication.base_backup import BackupEvent
-from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.sql import read_only_session
 
 _STANDBY_HINT: Final = "`threefold status` shows the standby; to do without it: `threefold snapshot --from primary`"
@@ -30,7 +30,7 @@ SELECT convert_to(spcname, getdatabaseencoding()) AS name FROM pg_tablespace
 class ServerLink(Protocol):
     """What a snapshot needs from the connection to a server (replication/connection.py)."""
 
-    async def identify(self) -> Identity:
+    async def identify(self) -> SystemIdentity:
         """Ask the server for its system identifier and its current timeline."""
 
     async def show(self, parameter: str) -> str:
@@ -85,7 +85,7 @@ class ViaStandby:
     standby: ServerLink
     primary: ServerLink
 
-    async def identify(self) -> Identity:
+    async def identify(self) -> SystemIdentity:
         """Ask the standby for its system identifier and its current timeline."""
         with standby_errors():
             return await self.standby.identify()

@@ -9,7 +9,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.connection import SystemIdentity
 from threefold.protect.production.life import Postmaster, leads_for
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, read_leader
 from threefold.storage.stores.store import ObjectStore
@@ -26,7 +26,7 @@ async def until_settled(
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
-    identity: Identity,
+    identity: SystemIdentity,
     lsn: Lsn,
     *,
     before: LeaderStatus | None = None,

@@ -19,7 +19,7 @@ from threefold.recover.attack.unhide.version_rules import contents
 from threefold.recover.before.find_systems import NAME
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig, is_sftp
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.opening import await_turns
 from threefold.storage.stores.transfer import line_timeout
 from threefold.storage.stores.versions import BucketVersions, NoVersions
@@ -118,7 +118,7 @@ class _Source:
             await self.versions.close()
 
 
-def _newest(histories: Iterable[History], folder: str) -> Version | None:
+def _newest(histories: Iterable[History], folder: str) -> ObjectVersion | None:
     """Return the first version of the last key in a folder."""
     firsts = (version for each in histories for version in contents(each)[:1] if version.key.startswith(folder))
     return max(firsts, key=lambda each: each.key, default=None)

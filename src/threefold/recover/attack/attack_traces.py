@@ -22,7 +22,7 @@ from typing import Final
 
 from threefold.kernel.majority import QUORUM
 from threefold.recover.attack.unhide.version_rules import contents
-from threefold.storage.stores.object_version import History, Version, version_as_of
+from threefold.storage.stores.object_version import History, ObjectVersion, version_as_of
 
 _HOUR: Final = timedelta(hours=1)
 _TIMES_USUAL: Final = 5
@@ -43,7 +43,7 @@ class Burst:
     first_upload: timedelta
 
 
-def largest_burst(arrivals: Sequence[Version]) -> Burst | None:
+def largest_burst(arrivals: Sequence[ObjectVersion]) -> Burst | None:
     """Return the largest burst among ``arrivals``, which are sorted by time, if it is unusual."""
     if not arrivals:
         return None
@@ -59,11 +59,11 @@ def largest_burst(arrivals: Sequence[Version]) -> Burst | None:
     return Burst(run[0].at, size, before, first_upload=length * (run[0].size / size))
 
 
-def _size(arrivals: Sequence[Version]) -> int:
+def _size(arrivals: Sequence[ObjectVersion]) -> int:
     return sum(each.size for each in arrivals)
 
 
-def _busiest(arrivals: Sequence[Version], length: timedelta) -> Sequence[Version]:
+def _busiest(arrivals: Sequence[ObjectVersion], length: timedelta) -> Sequence[ObjectVersion]:
     """Return the arrivals of the period of this length that has the most bytes."""
     best = slice(0)
     most = -1
@@ -79,7 +79,7 @@ def _busiest(arrivals: Sequence[Version], length: timedelta) -> Sequence[Version
     return arrivals[best]
 
 
-def _peak_rate(arrivals: Sequence[Version]) -> float:
+def _peak_rate(arrivals: Sequence[ObjectVersion]) -> float:
     """Return the bytes a second in the shortest period that has half of all bytes, and lasts a second at least."""
     half = _size(arrivals) / 2
     shortest = _HOUR
@@ -93,7 +93,7 @@ def _peak_rate(arrivals: Sequence[Version]) -> float:
     return half / max(1.0, shortest.total_seconds())
 
 
-def _dense_run(arrivals: Sequence[Version], rate: float) -> tuple[int, int]:
+def _dense_run(arrivals: Sequence[ObjectVersion], rate: float) -> tuple[int, int]:
     """Return the bounds of the run whose bytes exceed those at ``rate`` by the most (Kadane's algorithm)."""
     best = (0, 1)
     most = surplus = 0.0
@@ -159,7 +159,7 @@ class AttackEvidence:
     histories: Sequence[History]
     refusals: Sequence[tuple[datetime, int]] = ()
     settled: datetime | None = None
-    covered_entries: Sequence[Version] = ()
+    covered_entries: Sequence[ObjectVersion] = ()
     complete_since: datetime | None = None
 
 
@@ -219,10 +219,10 @@ def find_traces(evidence: Sequence[AttackEvidence]) -> Traces | None:
     return Traces(tuple(found), proposed)
 
 
-def first_arrivals(evidence: Sequence[AttackEvidence]) -> list[Version]:
+def first_arrivals(evidence: Sequence[AttackEvidence]) -> list[ObjectVersion]:
     """Return the first copy of each object, sorted by time. A store that is filled gets old objects late."""
     versions = [version for each in evidence for history in each.histories for version in contents(history)[:1]]
-    first: dict[str, Version] = {}
+    first: dict[str, ObjectVersion] = {}
     for version in sorted(versions, key=_time):
         first.setdefault(version.key, version)
     return list(first.values())
@@ -231,8 +231,8 @@ def first_arrivals(evidence: Sequence[AttackEvidence]) -> list[Version]:
 def _damage(evidence: Sequence[AttackEvidence]) -> Iterator[Trace]:
     """Yield one trace for the removals and one for the replacements, if there are any."""
     prunes = _prune_periods(evidence)
-    removed: list[tuple[str, Version]] = []
-    replaced: list[tuple[str, Version]] = []
+    removed: list[tuple[str, ObjectVersion]] = []
+    replaced: list[tuple[str, ObjectVersion]] = []
     for store in evidence:
         for history, change in _unexplained_changes(store, prunes):
             is_gone = history[-1].is_marker
@@ -279,7 +279,7 @@ def _prune_periods(evidence: Sequence[AttackEvidence]) -> list[tuple[datetime, d
 
 def _unexplained_changes(
     store: AttackEvidence, prunes: Iterable[tuple[datetime, datetime]]
-) -> Iterator[tuple[History, Version]]:
+) -> Iterator[tuple[History, ObjectVersion]]:
     """Yield each needed object that was deleted or overwritten outside a prune, with its first change."""
     last_of_kind = {key for kind in _NEVER_ALL_DELETED for key in _last_removed(store, kind)}
     for history in store.histories:
@@ -316,7 +316,9 @@ def _last_removed(store: AttackEvidence, kind: str) -> list[str]:
     return [each.key for each in latest if each.at >= emptied - _CLOCK_TOLERANCE]
 
 
-def _mass_changes(evidence: Sequence[AttackEvidence], arrivals: Sequence[Version], set_up: datetime) -> Iterator[Trace]:
+def _mass_changes(
+    evidence: Sequence[AttackEvidence], arrivals: Sequence[ObjectVersion], set_up: datetime
+) -> Iterator[Trace]:
     """Yield the bursts of the files and of the database's log."""
     stores = tuple(each.store for each in evidence)
     later = [each for each in arrivals if each.at > set_up]
@@ -357,11 +359,11 @@ def _is_large(burst: Burst, evidence: Sequence[AttackEvidence], prefix: str) -> 
     return 0 < _SHARE_OF_STORED * max(map(stored_in, evidence)) <= burst.size
 
 
-def _time(version: Version) -> datetime:
+def _time(version: ObjectVersion) -> datetime:
     return version.at
 
 
-def _additions(arrivals: Sequence[Version], since: datetime, stores: tuple[str, ...]) -> Iterator[Trace]:
+def _additions(arrivals: Sequence[ObjectVersion], since: datetime, stores: tuple[str, ...]) -> Iterator[Trace]:
     """Yield each key, version of the settings, succession and replacement of a store that arrived after ``since``."""
     for version in arrivals:
         for prefix, sign in ADDITIONS.items():

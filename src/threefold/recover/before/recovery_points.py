@@ -29,7 +29,7 @@ from threefold.recover.plan.replay_plan import consistent_snapshots, segment_beg
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.stores.store import ObjectStore, list_keys
-from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.chunk_store import SnapshotCatalogue, Vault
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
 
@@ -51,7 +51,7 @@ class RecoveryPoints:
     """
 
     extent: Extent | None
-    catalogue: Catalogue
+    catalogue: SnapshotCatalogue
     until: datetime | None = None
     lost: Lsn | None = None
     doubt: str = ""

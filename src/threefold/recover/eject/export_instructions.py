@@ -19,7 +19,7 @@ from typing import Final
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import plain_literal
 from threefold.kernel.output.words import shown_path
-from threefold.postgres import text_indexes
+from threefold.postgres import collations
 from threefold.postgres.collations import IN_USE, digests_query
 from threefold.postgres.server import copied_sequences
 from threefold.postgres.server.accepted_settings import setting_line
@@ -114,14 +114,14 @@ def sort_script(recorded: Iterable[Collation]) -> str:
     """
     statements = [
         *SESSION,
-        *text_indexes.PREPARE,
+        *collations.PREPARE,
         "CREATE TEMP TABLE recorded (definition text[], digests text[])",
         "CREATE TEMP TABLE changed (oid oid)",
         *(_insert(each) for each in dict.fromkeys(recorded) if each.sorting),
         copied_sequences.advance_statement(copied_sequences.REPLAY_START_SQL),
         _compare(),
         _rebuild(),
-        *text_indexes.record_versions(_CHANGED),
+        *collations.record_versions(_CHANGED),
     ]
     sql = "\n".join(each.replace("\n", " ") for each in statements)
     return _SCRIPT.format(script=SCRIPT, repair=REPAIR_COMMAND, sql=sql)
@@ -156,12 +156,12 @@ def _rebuild() -> str:
 FOR item IN SELECT extname FROM pg_extension EXCEPT SELECT name FROM pg_available_extensions LOOP
   RAISE WARNING 'threefold: this machine lacks the extension % of database %', item.extname, current_database();
 END LOOP;
-FOR item IN {text_indexes.affected_indexes(_CHANGED, _CHANGED)} LOOP
+FOR item IN {collations.affected_indexes(_CHANGED, _CHANGED)} LOOP
   SELECT concat_ws('; ', faults, 'index ' || item.name || ': ' || fault || ': ' || coalesce(examples, '')) INTO faults
     FROM pg_temp.rebuild(item.oid::oid);
   faults := nullif(faults, ''); done := done + 1; COMMIT;
 END LOOP;
-FOR item IN {text_indexes.affected_partitions(_CHANGED)} LOOP
+FOR item IN {collations.affected_partitions(_CHANGED)} LOOP
   faults := concat_ws('; ', faults, format('partition %s: %s: %s', item.name, item.fault, item.examples));
 END LOOP;
 IF faults IS NOT NULL THEN

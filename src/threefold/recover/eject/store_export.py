@@ -74,7 +74,7 @@ from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.documents import is_document_key, open_document
 from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
-from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.chunk_store import SnapshotCatalogue, Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
 from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.manifest import Manifest, Summary
@@ -285,7 +285,7 @@ async def _other_histories(sources: _Sources, vault: Vault, parts: Sequence[int]
     return {max(part for part in parts if part <= boundary) for boundary in boundaries if boundary >= parts[-1]}
 
 
-def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Summary], dict[str, str]]:
+def _usable(catalogue: SnapshotCatalogue, extent: LogExtent, part: int) -> tuple[list[Summary], dict[str, str]]:
     """Return the snapshots of a part that the store's log can recover, and by id why others are skipped."""
     skipped = dict.fromkeys(catalogue.damaged, "its manifest is not readable")
     usable: list[Summary] = []

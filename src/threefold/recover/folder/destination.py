@@ -26,7 +26,7 @@ from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.user_shell import as_owner
 from threefold.kernel.output.words import shown_path
-from threefold.postgres.binaries import Account, find_binaries, major_of
+from threefold.postgres.binaries import ServerAccount, find_binaries, major_of
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.postgres.server.process import chown_tree
 from threefold.protect.files.sources.mounts import ends_with_container
@@ -171,7 +171,7 @@ class Destination:
             (self.into / _CONTROL).replace(self.withheld_control)
             sync_folder(self.withheld_control.parent)
 
-    def hand_over(self, owner: Account, *, done: Collection[Path] = ()) -> None:
+    def hand_over(self, owner: ServerAccount, *, done: Collection[Path] = ()) -> None:
         """Give the restored files to the user that runs PostgreSQL, if this process is root.
 
         ``done`` has the roots that this user owns already.

@@ -18,7 +18,7 @@ from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import setting_list
-from threefold.postgres.binaries import Account, account
+from threefold.postgres.binaries import ServerAccount, account
 from threefold.postgres.wal.layout import parse_segment_name
 from threefold.postgres.wal.timed_records import TimedKind, timed_records
 from threefold.recover.folder.destination import Destination, existing_parent
@@ -30,7 +30,7 @@ _WILDCARDS: Final = {"*": ("0.0.0.0", "::")}  # noqa: S104 - as in PostgreSQL's 
 _UNPRIVILEGED_PORT_FILE: Final = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
-def check_addresses(settings: Mapping[str, str], account: Account) -> None:
+def check_addresses(settings: Mapping[str, str], account: ServerAccount) -> None:
     """Raise BadInput if a PostgreSQL that runs as ``account`` could not listen as its settings say.
 
     ``settings`` has port, listen_addresses and unix_socket_directories, written as in PostgreSQL. It is enough if this
@@ -167,7 +167,7 @@ def check_first(
     check_addresses(listening, user)
 
 
-def check_access(destination: Destination, user: Account) -> None:
+def check_access(destination: Destination, user: ServerAccount) -> None:
     """Raise BadInput if ``user``, which runs PostgreSQL, could not reach one of the destination's folders."""
     for root in destination.roots():
         if closed := inaccessible_parent(user, root):
@@ -216,7 +216,7 @@ def keep_used_database(into: Path, target: str, now: datetime) -> None:
             write_marker(into, marker.finished_copy(now))
 
 
-def inaccessible_parent(user: Account, into: Path) -> Path | None:
+def inaccessible_parent(user: ServerAccount, into: Path) -> Path | None:
     """Find the first parent folder of ``into`` that ``user`` may not traverse.
 
     Returns None if there is none, or if this process is not root.

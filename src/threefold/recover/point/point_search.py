@@ -32,7 +32,7 @@ from threefold.recover.point.protected_server import LeaderReport, ProtectedServ
 from threefold.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.recover.point.target_in_log import check_end, find_restore_point, needs_later_report
 from threefold.storage.stores.store import ObjectStore
-from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.chunk_store import SnapshotCatalogue, Vault
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.pack import ChunkLocation
 from threefold.storage.vault.revisions import original
@@ -99,7 +99,7 @@ class PointSearch:
         self.target = plan.target
         return plan, log
 
-    def _resolve_pin(self, catalogue: Catalogue, snapshot: str | None) -> str | None:
+    def _resolve_pin(self, catalogue: SnapshotCatalogue, snapshot: str | None) -> str | None:
         """Replace a target that is a pin by ``immediate``, and return the id of the snapshot to use, if any."""
         if not isinstance(self.target, Pinned):
             return snapshot

@@ -19,10 +19,10 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.notes import InResult
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.postgres import text_indexes
+from threefold.postgres import collations as text_indexes
+from threefold.postgres.collations import PREPARE, oid_array
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
-from threefold.postgres.text_indexes import PREPARE, oid_array
 from threefold.protect.snapshot.database_needs import DATABASES, CollationReader, listed_needs, with_contents
 from threefold.recover.machine.lacks import LackEffect
 from threefold.recover.machine.machine_check import MachineCheck

@@ -26,7 +26,7 @@ from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.machine.resources import memory_bytes
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.sql_text import setting_list
-from threefold.postgres.binaries import Account, Binaries
+from threefold.postgres.binaries import Binaries, ServerAccount
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
@@ -396,7 +396,7 @@ def _reported(
     return {change.name: change.value for change in made}
 
 
-def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> MachineChecks:
+def inspect_machine(binaries: Binaries, account: ServerAccount, data_dir: Path) -> MachineChecks:
     """Return the tests for whether PostgreSQL's user finds a file, folder, library or group on this machine."""
     return MachineChecks(
         # The data folder may not belong to PostgreSQL's user yet.
@@ -433,7 +433,7 @@ def existing_files(data_dir: Path) -> MachineChecks:
     return MachineChecks(readable=exists, writable=exists, has_library=lambda _: True)
 
 
-def usable_for_sockets(folder: str, port: int, account: Account) -> bool:
+def usable_for_sockets(folder: str, port: int, account: ServerAccount) -> bool:
     """Decide whether a server can create its socket for ``port`` in the folder.
 
     The folder must be writable for ``account``, and no running process may have the socket's lock file.
@@ -472,7 +472,7 @@ def _default_huge_kb() -> str:
     return next((line.split()[1] for line in lines if line.startswith("Hugepagesize:")), "2048")
 
 
-def _has_permission(account: Account, right: str, path: str) -> bool:
+def _has_permission(account: ServerAccount, right: str, path: str) -> bool:
     """Decide whether PostgreSQL's user may read (``-r``) or write (``-w``) a path.
 
     Root runs the test as ``account``. Any other user tests its own permissions.

@@ -8,7 +8,7 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.kernel.installation import Kind, how_to_get, in_image, install_command, installation_kind
+from threefold.kernel.installation import InstallationKind, how_to_get, in_image, install_command, installation_kind
 from threefold.kernel.version import version
 from threefold.recover.machine import needs as packages
 from threefold.recover.machine.needs import MachineNeed, locales_in_use, module_needs
@@ -82,7 +82,7 @@ def _of_host(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
 def _threefold() -> MachineNeed:
     kind = installation_kind()
     source = f"Threefold. {how_to_get(kind, version())} In its folder"
-    if kind is Kind.PIP:
+    if kind is InstallationKind.PIP:
         return MachineNeed(f"{source}: `apt-get install -y python3-venv && {install_command(kind)}`")
     return MachineNeed(source, install_command(kind))
 

@@ -20,7 +20,7 @@ from threefold.kernel.parsing import text_file
 from threefold.recover.machine.needs import MachineNeed
 from threefold.recover.sheet.page import SheetStore
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
-from threefold.settings.sections.desk import Desk
+from threefold.settings.sections.desk import DeskSection
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store import Store, has_private_address
 
@@ -72,7 +72,7 @@ def argument_of(settings: Settings, store: Store, ca_file: str = "") -> str:
     return str(disk_of(settings, store) or store_argument(store, ca_file=ca_file))
 
 
-def certificates_of(settings: Settings, store: Store | Desk) -> str:
+def certificates_of(settings: Settings, store: Store | DeskSection) -> str:
     """Read the certificates of a section's ca_file, without any private key that it also has. Raises BadInput."""
     return "".join(read_certificates(settings.path(store.ca_file))) if store.ca_file else ""
 

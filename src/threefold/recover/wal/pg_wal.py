@@ -18,7 +18,7 @@ from typing import BinaryIO, Final
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.postgres.wal.layout import parse_segment_name, segment_name, segment_no
 from threefold.postgres.wal.timeline import history_name
 
@@ -27,7 +27,7 @@ _SEGMENTS: Final = "[0-9A-F]" * 24
 _UNNAMED: Final = "threefold-segment.new"
 
 
-def create(pg_wal: Path, owner: Account | None = None) -> BinaryIO:
+def create(pg_wal: Path, owner: ServerAccount | None = None) -> BinaryIO:
     """Create an empty file in ``pg_wal`` under a temporary name, which `publish` later replaces.
 
     There can be only one such file at a time. ``owner`` is the user of a server that may be running, and gets the file.
@@ -88,7 +88,7 @@ def refuse_early_end(reached: Lsn, end: Lsn) -> None:
         raise Damaged(f"the log ends at {reached}, before {end}", hint="`threefold verify` shows more")
 
 
-def write_histories(pg_wal: Path, history_files: Mapping[int, bytes], owner: Account | None = None) -> None:
+def write_histories(pg_wal: Path, history_files: Mapping[int, bytes], owner: ServerAccount | None = None) -> None:
     """Write all known history files, also of abandoned timelines, so that a promotion chooses an unused number."""
     for timeline, content in history_files.items():
         with create(pg_wal, owner) as file:
@@ -123,7 +123,7 @@ class WalFiles:
     """
 
     def __init__(
-        self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True, owner: Account | None = None
+        self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True, owner: ServerAccount | None = None
     ) -> None:
         """Prepare to write WAL from ``start`` on. Raises Damaged unless that is the start of a segment."""
         if start % segment_size:

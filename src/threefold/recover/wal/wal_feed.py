@@ -22,7 +22,7 @@ from typing import Final
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.binaries import Account
+from threefold.postgres.binaries import ServerAccount
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE
 from threefold.recover.plan.replay_plan import ReplayPlan
@@ -119,7 +119,9 @@ class WalFeed:
     from which on the log has to be fetched completely. Segments are deleted only after the caller has set ``deletes``.
     """
 
-    def __init__(self, pg_wal: Path, plan: ReplayPlan, owner: Account, on_obstacle: Callable[[str, Lsn], None]) -> None:
+    def __init__(
+        self, pg_wal: Path, plan: ReplayPlan, owner: ServerAccount, on_obstacle: Callable[[str, Lsn], None]
+    ) -> None:
         """Start at the beginning of the plan's WAL, with no segment placed, requested or deleted yet."""
         self.owner = owner
         self.deletes = False

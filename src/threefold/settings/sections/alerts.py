@@ -51,7 +51,7 @@ MailServerAddress = Annotated[str, AfterValidator(_is_mail_server), BeforeValida
 Receiver = Annotated[str, AfterValidator(_is_webhook), BeforeValidator(clean)]
 
 
-class Alerts(Section):
+class AlertsSection(Section):
     """[Messages](docs/reference/alerts.md) about faults of the protection and, from `rows` on, about mass changes.
 
     With this section, `threefold up` also runs `threefold records watch`, which finds the mass changes.
@@ -161,7 +161,7 @@ class Alerts(Section):
         return (self.webhook_messages if receiver == "webhook" else self.messages) == "grouped"
 
     @model_validator(mode="after")
-    def _complete_mail_settings(self) -> Alerts:
+    def _complete_mail_settings(self) -> AlertsSection:
         if bool(self.email) != bool(self.smtp_server):
             raise ValueError("email and smtp_server are required together")
         check_logins(self.oauth, ("smtp_user", self.smtp_user, self.smtp_password))

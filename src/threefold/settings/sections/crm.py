@@ -16,7 +16,7 @@ from threefold.settings.sections.values import Address, Dsn, Duration, Listen, R
 Tls = Literal["starttls", "tls", "none"]
 
 
-class CrmMail(Section):
+class CrmMailSection(Section):
     """The CRM's e-mail to and from customers."""
 
     address: Mailbox | None = Field(
@@ -69,7 +69,7 @@ class CrmMail(Section):
     oauth: OAuth | None = Field(default=None, description="OAuth 2 instead of a password.")
 
     @model_validator(mode="after")
-    def _complete(self) -> CrmMail:
+    def _complete(self) -> CrmMailSection:
         if (self.smtp_server or self.imap_server) and self.address is None:
             raise ValueError('address is required with a mail server, such as address = "support@example.org"')
         check_logins(
@@ -94,7 +94,7 @@ def _exposed(server: str | None, tls: Tls | None) -> bool:
     return server is not None and tls == "none" and host_and_port(server)[0] not in {"localhost", "127.0.0.1", "::1"}
 
 
-class Crm(Section):
+class CrmSection(Section):
     """The [included CRM](docs/howto/run-the-crm.md). The protection does not depend on it."""
 
     listen: Listen = Field(
@@ -136,10 +136,10 @@ class Crm(Section):
         description="The URL of `threefold records serve`, with which administrators take back a wrong change.",
     )
     records_token: Reference | None = Field(default=None, description="The token of [records].")
-    mail: CrmMail = Field(default=CrmMail(), description="E-mail to and from customers.")
+    mail: CrmMailSection = Field(default=CrmMailSection(), description="E-mail to and from customers.")
 
     @model_validator(mode="after")
-    def _url_with_token(self) -> Crm:
+    def _url_with_token(self) -> CrmSection:
         if (self.records_url is None) != (self.records_token is None):
             raise ValueError("records_url and records_token are required together")
         return self

@@ -38,7 +38,7 @@ def desk_url(typed: str) -> str:
         raise BadInput(f"invalid address of the desk: {error}") from None
 
 
-class Desk(Section):
+class DeskSection(Section):
     """The [emergency desk](docs/howto/emergency-desk.md).
 
     `threefold desk connect` writes this section at the site, and `threefold init --desk` at the desk.
@@ -83,7 +83,7 @@ class Desk(Section):
     )
 
     @model_validator(mode="after")
-    def _has_one_role(self) -> Desk:
+    def _has_one_role(self) -> DeskSection:
         if misplaced := self.model_fields_set & (_OF_SITE if self.here else _OF_DESK):
             raise ValueError(f"{min(misplaced)} belongs into the settings of the {'site' if self.here else 'desk'}")
         if (self.here or self.url) and self.key is None:

@@ -106,7 +106,7 @@ class DrillPlan(Section):
         return self
 
 
-class Drill(Section):
+class DrillSection(Section):
     """For [drills](docs/howto/run-a-drill.md), the recoveries that prove the protection."""
 
     every: Annotated[timedelta, BeforeValidator(drill_interval)] = Field(
@@ -138,7 +138,7 @@ class Drill(Section):
         return value
 
     @model_validator(mode="after")
-    def _distinct_names(self) -> Drill:
+    def _distinct_names(self) -> DrillSection:
         names = [each.name for each in self.plan]
         if twice := next((name for name in names if names.count(name) > 1), None):
             raise ValueError(f"two [[drill.plan]] tables have the name {twice}")

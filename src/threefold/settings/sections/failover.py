@@ -19,7 +19,7 @@ from threefold.kernel.network.loopback import is_loopback
 from threefold.settings.sections.values import Duration, Listen, Reference, Section, clean, is_address, is_reference
 
 
-class Failover(Section):
+class FailoverSection(Section):
     """When the primary's site is given up, whether a person confirms the switch, and when commits wait."""
 
     policy: Literal["automatic", "confirm", "manual"] = Field(
@@ -86,7 +86,7 @@ Destination = Annotated[str, AfterValidator(_is_destination), BeforeValidator(cl
 Destinations = Annotated[tuple[Destination, ...], BeforeValidator(_as_list)]
 
 
-class Calls(Section):
+class CallsSection(Section):
     """For [switching calls](docs/howto/switch-calls.md) to the second contact centre. Set `kamailio` or `webhook`."""
 
     kamailio: Url | None = Field(
@@ -126,7 +126,7 @@ class Calls(Section):
         return self.kamailio is not None or self.webhook is not None
 
     @model_validator(mode="after")
-    def _one_complete_connector(self) -> Calls:
+    def _one_complete_connector(self) -> CallsSection:
         if self.kamailio and self.webhook:
             raise ValueError("set either kamailio or webhook, not both")
         if not self.configured and (self.automatic or self.main or self.second or self.token or self.secret):
@@ -142,7 +142,7 @@ class Calls(Section):
         return self
 
 
-class CatchUp(Section):
+class CatchUpSection(Section):
     """With a token, `threefold protect` answers `threefold catch-up --server` for replicas that have no keys.
 
     If the listener cannot start, the error is logged and the protection continues.
@@ -166,7 +166,7 @@ class CatchUp(Section):
     )
 
     @model_validator(mode="after")
-    def _protected(self) -> CatchUp:
+    def _protected(self) -> CatchUpSection:
         if self.token is None and self.model_fields_set - {"token"}:
             raise ValueError('token is required, such as token = "file:catch-up.token"')
         if self.tls_key is not None and self.tls_certificate is None:

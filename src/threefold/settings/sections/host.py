@@ -6,16 +6,16 @@ from pydantic import ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections.web import Console
+from threefold.settings.sections.web import ConsoleSection
 
 
 class _Host(BaseSettings):
     model_config = SettingsConfigDict(extra="ignore", env_prefix="THREEFOLD_", env_nested_delimiter="__")
 
-    console: Console = Console()
+    console: ConsoleSection = ConsoleSection()
 
 
-def load_host_console() -> Console:
+def load_host_console() -> ConsoleSection:
     """Read the host's [console] settings from the THREEFOLD_ variables. Raises BadInput."""
     try:
         return _Host().console

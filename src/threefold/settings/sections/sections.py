@@ -35,13 +35,13 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.sections import IF_LOST
-from threefold.settings.sections.alerts import Alerts
-from threefold.settings.sections.crm import Crm
-from threefold.settings.sections.desk import Desk
-from threefold.settings.sections.drill import Drill
-from threefold.settings.sections.failover import Calls, CatchUp, Failover
+from threefold.settings.sections.alerts import AlertsSection
+from threefold.settings.sections.crm import CrmSection
+from threefold.settings.sections.desk import DeskSection
+from threefold.settings.sections.drill import DrillSection
+from threefold.settings.sections.failover import CallsSection, CatchUpSection, FailoverSection
 from threefold.settings.sections.files import FileSet, check_names, waiting_standbys
-from threefold.settings.sections.snapshot import Locks, Retention, Snapshot
+from threefold.settings.sections.snapshot import LocksSection, RetentionSection, SnapshotSection
 from threefold.settings.sections.store import Store
 from threefold.settings.sections.values import (
     Dsn,
@@ -55,12 +55,12 @@ from threefold.settings.sections.values import (
     secret_warning,
     warn_of_secret,
 )
-from threefold.settings.sections.web import Console, Plan, PlanIfValid
+from threefold.settings.sections.web import ConsoleSection, PlanIfValid, PlanSection
 
 _MAX_AMOUNT: Final = 10**15  # keeps every product of amounts finite
 
 
-class Cost(Section):
+class CostSection(Section):
     """Assumptions for [`threefold cost`](docs/reference/cost.md), in the currency of the price table."""
 
     prices: Path | None = Field(default=None, description="Your own price table. Absent: the included one.")
@@ -94,7 +94,7 @@ class Cost(Section):
     )
 
 
-class Records(Section):
+class RecordsSection(Section):
     """For `threefold records`, which [takes back a wrong change](docs/howto/take-back-a-wrong-change.md)."""
 
     dsn: Dsn | None = Field(
@@ -132,7 +132,7 @@ class Records(Section):
     )
 
 
-class Source(Section):
+class SourceSection(Section):
     """A [managed PostgreSQL](docs/howto/managed-postgresql.md), of which the server of [system] keeps a copy."""
 
     dsn: Dsn = Field(
@@ -181,7 +181,7 @@ class Source(Section):
     sequence_margin: int = Field(default=1000, ge=0, description="How many values each sequence skips at a promotion.")
 
 
-class System(Section):
+class SystemSection(Section):
     """The protected PostgreSQL."""
 
     name: Name = Field(
@@ -239,7 +239,7 @@ class System(Section):
     )
 
 
-class Keys(Section):
+class KeysSection(Section):
     """The keys that encrypt all data before it is sent to the stores.
 
     The key file has one key a line, in base64, the oldest first; `next:` marks a prepared one. `threefold keys` updates
@@ -257,7 +257,7 @@ class Keys(Section):
     )
 
 
-class Recovery(Section):
+class RecoverySection(Section):
     """The site that takes over, where the recovered PostgreSQL runs."""
 
     site: str = Field(default="", description="The name of the recovery site.")
@@ -351,10 +351,10 @@ class CrmSettings(_File):
 
     model_config = SettingsConfigDict(extra="ignore")
 
-    crm: Crm
-    desk: Desk = Desk()
+    crm: CrmSection
+    desk: DeskSection = DeskSection()
     plan: PlanIfValid = None
-    console: Console = Console()
+    console: ConsoleSection = ConsoleSection()
 
     def warnings(self) -> list[str]:
         """Settings that are valid, but limit what works."""
@@ -364,28 +364,28 @@ class CrmSettings(_File):
 class Settings(_File):
     """The whole file, read by `load`."""
 
-    system: System
-    keys: Keys
+    system: SystemSection
+    keys: KeysSection
     store: tuple[Store, ...] = Field(
         min_length=3, max_length=4, description="Three stores, and during a replacement the new one as a fourth."
     )
     files: Annotated[tuple[FileSet, ...], AfterValidator(check_names)] = ()
-    recovery: Recovery = Recovery()
-    failover: Failover = Failover()
-    snapshot: Snapshot = Snapshot()
-    retention: Retention = Retention()
-    locks: Locks = Locks()
-    cost: Cost = Cost()
-    records: Records = Records()
-    alerts: Alerts = Alerts()
-    drill: Drill = Drill()
-    plan: Plan = Plan()
-    console: Console = Console()
-    calls: Calls = Calls()
-    catch_up: CatchUp = CatchUp()
-    crm: Crm | None = None
-    desk: Desk = Desk()
-    source: Source | None = None
+    recovery: RecoverySection = RecoverySection()
+    failover: FailoverSection = FailoverSection()
+    snapshot: SnapshotSection = SnapshotSection()
+    retention: RetentionSection = RetentionSection()
+    locks: LocksSection = LocksSection()
+    cost: CostSection = CostSection()
+    records: RecordsSection = RecordsSection()
+    alerts: AlertsSection = AlertsSection()
+    drill: DrillSection = DrillSection()
+    plan: PlanSection = PlanSection()
+    console: ConsoleSection = ConsoleSection()
+    calls: CallsSection = CallsSection()
+    catch_up: CatchUpSection = CatchUpSection()
+    crm: CrmSection | None = None
+    desk: DeskSection = DeskSection()
+    source: SourceSection | None = None
 
     @model_validator(mode="after")
     def _different_names(self) -> Settings:

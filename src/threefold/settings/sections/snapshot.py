@@ -75,7 +75,7 @@ _Rate = Annotated[float | None, BeforeValidator(rate_limit)]
 _ReplayLimit = Annotated[timedelta | None, BeforeValidator(_replay_limit)]
 
 
-class Snapshot(Section):
+class SnapshotSection(Section):
     """The limits of every snapshot, whichever process starts it, and the limit on the log between two of them.
 
     `threefold snapshot --rate` and `--read-rate` override the rates, also with `unlimited`.
@@ -113,7 +113,7 @@ class Snapshot(Section):
         return None if self.max_replay is None else self.max_replay.total_seconds()
 
 
-class Retention(Section):
+class RetentionSection(Section):
     """How long recovery points are kept. [`threefold prune`](docs/reference/prune.md) deletes all others."""
 
     pitr: Duration = Field(
@@ -150,7 +150,7 @@ class Retention(Section):
     )
 
 
-class Locks(Section):
+class LocksSection(Section):
     """[Retention locks](docs/howto/survive-an-attack.md): the stores refuse to delete what a recovery needs."""
 
     period: Duration = Field(
@@ -165,7 +165,7 @@ class Locks(Section):
     )
 
     @model_validator(mode="after")
-    def _limited_period(self) -> Locks:
+    def _limited_period(self) -> LocksSection:
         if self.period > _MAX_LOCK_PERIOD:
             raise ValueError(
                 "a lock can last at most 3650d, because a lock that was set by mistake cannot be shortened"

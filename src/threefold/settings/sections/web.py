@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 from pydantic import Field, ValidationError, ValidatorFunctionWrapHandler, WrapValidator, model_validator
 
 from threefold.kernel.network.loopback import is_loopback
-from threefold.settings.sections.crm import Crm
+from threefold.settings.sections.crm import CrmSection
 from threefold.settings.sections.values import Address, Listen, Section
 
 
@@ -50,7 +50,7 @@ class WebServer(Section):
         return self.public_url.rstrip("/") if self.public_url else f"{scheme}://{listen or self.listen}"
 
 
-class Plan(WebServer):
+class PlanSection(WebServer):
     """For `threefold plan serve`, which shows the disaster plan and the incidents at the second site.
 
     With this section, `threefold up` runs it.
@@ -62,7 +62,7 @@ class Plan(WebServer):
         "`tls_certificate`, or `behind_proxy`.",
     )
 
-    def url_for_users_of(self, crm: Crm) -> str:
+    def url_for_users_of(self, crm: CrmSection) -> str:
         """Return the URL of the pages, or "" if the CRM's users cannot reach that address."""
         url = urlsplit(self.url())
         if url.hostname in {None, "0.0.0.0", "::"}:  # noqa: S104 - compared, not bound
@@ -81,10 +81,10 @@ def _none_if_invalid(value: object, validate: ValidatorFunctionWrapHandler) -> o
 
 
 # The CRM only links to the plan's page, so a fault in [plan] must not stop it. `plan serve` reports that fault.
-PlanIfValid = Annotated[Plan | None, WrapValidator(_none_if_invalid)]
+PlanIfValid = Annotated[PlanSection | None, WrapValidator(_none_if_invalid)]
 
 
-class Console(WebServer):
+class ConsoleSection(WebServer):
     """For [`threefold console`](docs/reference/console.md).
 
     With `--all`, variables such as `THREEFOLD_CONSOLE__LISTEN` set these keys.

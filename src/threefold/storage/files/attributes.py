@@ -31,7 +31,7 @@ _OWNING_GROUP: Final = 0x04
 _NAMED: Final = {0x02: "user", 0x08: "group"}
 
 
-class Account(NamedTuple):
+class AclAccount(NamedTuple):
     """A user or a group that an ACL mentions, by its numeric id. ``kind`` is "user" or "group"."""
 
     kind: str
@@ -64,20 +64,20 @@ def unpack(packed: bytes) -> dict[bytes, bytes]:
     return items
 
 
-def accounts_in(items: Mapping[bytes, bytes]) -> set[Account]:
+def accounts_in(items: Mapping[bytes, bytes]) -> set[AclAccount]:
     """Return the users and groups that the ACLs among these extended attributes mention."""
     entries = (each for name in ACLS for each in _entries(items.get(name, b"")))
-    return {Account(_NAMED[tag], number) for tag, _, number in entries if tag in _NAMED}
+    return {AclAccount(_NAMED[tag], number) for tag, _, number in entries if tag in _NAMED}
 
 
-def renumbered(acl: bytes, number_of: Callable[[Account], int]) -> bytes:
+def renumbered(acl: bytes, number_of: Callable[[AclAccount], int]) -> bytes:
     """Return an ACL in which each user and group has the numeric id that ``number_of`` gives it.
 
     Two entries with the same new number get only the rights that they have in common.
     """
     rights_of: dict[tuple[int, int], int] = {}
     for tag, rights, number in _entries(acl):
-        key = tag, number_of(Account(_NAMED[tag], number)) if tag in _NAMED else number
+        key = tag, number_of(AclAccount(_NAMED[tag], number)) if tag in _NAMED else number
         rights_of[key] = rights & rights_of.get(key, rights)
     entries = (_ACL_ENTRY.pack(tag, rights, number) for (tag, number), rights in sorted(rights_of.items()))
     return acl[:_ACL_HEADER_BYTES] + b"".join(entries)

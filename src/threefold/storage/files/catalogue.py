@@ -22,16 +22,16 @@ from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree
-from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
+from threefold.storage.files.journal import WINDOW, JournalSlot, RewoundError, copies_of, read_journal
 from threefold.storage.files.objects import (
+    ChunkPlace,
     ChunkRow,
     Container,
-    Entry,
-    Manifest,
-    Notice,
+    JournalEntry,
+    JournalSummary,
     NoticeKind,
-    Place,
-    Summary,
+    SetManifest,
+    SetNotice,
     Unstored,
 )
 from threefold.storage.files.set_stores import SetStores
@@ -80,14 +80,14 @@ class Catalogue:
     def _clear(self) -> None:
         """Start with a new, empty table and summary, as before anything was loaded."""
         self.table = BlockTable() if self._in_blocks else VersionTable()
-        self.summary = Summary()
+        self.summary = JournalSummary()
         self.containers: list[Container] = []
         self.manifest_number = 0
         self.entries = 0  # the number of journal entries since the manifest
-        self.tail: deque[Slot] = deque(maxlen=WINDOW)  # the last entries, not yet known to be on two stores
+        self.tail: deque[JournalSlot] = deque(maxlen=WINDOW)  # the last entries, not yet known to be on two stores
         self._pieces: set[int] = set()  # the containers of the manifest's pieces
         self._changed: set[bytes] | None = None
-        self._unseen: dict[int, Notice] | None = None  # the periods without an agent, by run; None until needed
+        self._unseen: dict[int, SetNotice] | None = None  # the periods without an agent, by run; None until needed
 
     def close(self) -> None:
         """Close the temporary database that holds the loaded versions."""
@@ -180,7 +180,7 @@ class Catalogue:
         is_end_of_log = moment.at is None
         return [each for each in paths if (pending_may_precede if each.pending else is_end_of_log)]
 
-    def unseen_period(self, version: Version) -> Notice | None:
+    def unseen_period(self, version: Version) -> SetNotice | None:
         """Return the period without an agent after which a scan found this version, or None if there is none.
 
         The file may have changed at any time in that period.
@@ -194,16 +194,16 @@ class Catalogue:
             return period
         return None
 
-    def place(self, name: bytes) -> Place:
+    def place(self, name: bytes) -> ChunkPlace:
         """Return where the chunk with this name is stored. Raises NotFound if the stores have lost it."""
         rows = self.table.query("SELECT container, offset, stored, size FROM chunks WHERE name = ?", name)
         if not rows:
             raise NotFound(f"the stores have lost a chunk of {self.stores.name}")
         return objects.place_of(self.containers, *rows[0])
 
-    def places(self, names: Sequence[bytes]) -> dict[bytes, Place]:
+    def places(self, names: Sequence[bytes]) -> dict[bytes, ChunkPlace]:
         """Return where each of these chunks is stored, by name. Chunks that the stores have lost are left out."""
-        found: dict[bytes, Place] = {}
+        found: dict[bytes, ChunkPlace] = {}
         for first in range(0, len(names), _NAMES_AT_ONCE):
             wanted = names[first : first + _NAMES_AT_ONCE]
             rows = self.table.query(_PLACES, *wanted, *[None] * (_NAMES_AT_ONCE - len(wanted)))
@@ -259,7 +259,7 @@ class Catalogue:
         await self.load()
         return None
 
-    async def _read_manifest(self, number: int, manifest: Manifest) -> list[str]:
+    async def _read_manifest(self, number: int, manifest: SetManifest) -> list[str]:
         """Fill the empty catalogue from a manifest, and from those that were set aside and are whole again.
 
         Returns the keys of the latter.
@@ -275,7 +275,7 @@ class Catalogue:
             await self._add_pieces(manifest)
         return list(returned)
 
-    async def _returned_manifests(self) -> dict[str, Manifest]:
+    async def _returned_manifests(self) -> dict[str, SetManifest]:
         """Return the manifests that were set aside and can be read now, by key, oldest first."""
         found = {}
         for number in set_aside(self.summary):
@@ -289,7 +289,7 @@ class Catalogue:
                         found[key] = old
         return found
 
-    async def _is_whole(self, manifest: Manifest) -> bool:
+    async def _is_whole(self, manifest: SetManifest) -> bool:
         """Read all pieces of a manifest, and return whether each has an intact copy. Raises Unavailable."""
         try:
             async for _ in self._read_pieces(manifest, (*manifest.version_pieces, *manifest.chunk_pieces)):
@@ -298,7 +298,7 @@ class Catalogue:
             return False
         return True
 
-    async def _add_pieces(self, manifest: Manifest) -> None:
+    async def _add_pieces(self, manifest: SetManifest) -> None:
         """Add the versions of a manifest and, if wanted, its chunk table."""
         first = len(self.containers)
         self.containers += manifest.containers
@@ -312,7 +312,7 @@ class Catalogue:
             shifted = _shifted(rows, first) if first else rows
             await asyncio.to_thread(self.table.add_chunks, shifted)
 
-    async def _read_pieces(self, manifest: Manifest, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
+    async def _read_pieces(self, manifest: SetManifest, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
         """Download these pieces of a manifest, a few at a time, and yield them in order. Raises LostListError."""
         for first in range(0, len(rows), _PIECES_AT_ONCE):
             some = rows[first : first + _PIECES_AT_ONCE]
@@ -335,7 +335,7 @@ class Catalogue:
         A catalogue of settled entries stops before the first entry that is not known to be on two stores. ``thorough``
         is as in `read_journal`.
         """
-        unsure: deque[Slot] = deque()
+        unsure: deque[JournalSlot] = deque()
         async for each in read_journal(self.stores, self.summary.run, self.summary.count, thorough=thorough):
             if each.entry is None and self._settled:
                 await self._require_all_answers(each)
@@ -347,7 +347,7 @@ class Catalogue:
                 return
             self.add(each)
 
-    async def _require_all_answers(self, lost: Slot) -> None:
+    async def _require_all_answers(self, lost: JournalSlot) -> None:
         """Raise Unavailable if a store that does not answer may still have the entry that seems ``lost``.
 
         A manifest written from this catalogue would drop the entry permanently.
@@ -358,9 +358,9 @@ class Catalogue:
             if isinstance(answer, Unknown) and not isinstance(answer, Unreadable):
                 raise Unavailable(f"only {store.name} can have {key}, and it does not answer")
 
-    def add(self, slot: Slot) -> None:
+    def add(self, slot: JournalSlot) -> None:
         """Apply the next slot of the journal to the catalogue. A slot without an entry is recorded as lost."""
-        entry = slot.entry or Entry(packs=self.summary.packs, settled=slot.slot)
+        entry = slot.entry or JournalEntry(packs=self.summary.packs, settled=slot.slot)
         if slot.entry is None:
             self.summary.lost.setdefault(object_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
         self.summary.add(slot.run, slot.slot, entry)
@@ -380,7 +380,7 @@ class Catalogue:
             self._changed = self._changed if len(self._changed) <= _CHANGED_MAX else None
 
 
-async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] | None:
+async def newer_manifest(stores: SetStores, than: int) -> tuple[int, SetManifest] | None:
     """Return the number and the content of the set's newest manifest, or None unless its number is above ``than``.
 
     Raises Unavailable or Damaged.
@@ -399,7 +399,7 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] |
     return None
 
 
-def set_aside(summary: Summary) -> list[int]:
+def set_aside(summary: JournalSummary) -> list[int]:
     """Return the numbers of the manifests that were set aside because their pieces were lost, in order."""
     return sorted(
         key.number for key in map(object_keys.parse, summary.lost) if key and key.kind == object_keys.MANIFESTS
@@ -411,7 +411,7 @@ def _is_before(moment: Moment, time_us: int) -> bool:
     return moment.at is not None and microseconds(moment.at) < time_us
 
 
-def _settles(later: Slot, earlier: Slot) -> bool:
+def _settles(later: JournalSlot, earlier: JournalSlot) -> bool:
     """Decide whether the ``later`` slot proves that the ``earlier`` one was on two stores."""
     return later.run > earlier.run or (later.entry is not None and later.entry.settled > earlier.slot)
 

@@ -19,9 +19,9 @@ their row, or writes after it.
 is a `Branch`. It inherits only versions of earlier runs, so what it inherits never changes. Its first scan compares the
 folder with exactly these versions, and stores the difference.
 
-The branch of a recovered server inherits the files that its `Recovery` gave. A position cannot describe these, because
-files also change while no WAL is written. A scan cannot correct them either while `recover --files-later` has yet to
-bring them. Any other branch, as after a fail-over, inherits its parent's versions up to the position where the
+The branch of a recovered server inherits the files that its `RecoveryRecord` gave. A position cannot describe these,
+because files also change while no WAL is written. A scan cannot correct them either while `recover --files-later` has
+yet to bring them. Any other branch, as after a fail-over, inherits its parent's versions up to the position where the
 histories separate. Its folder is complete, so a wrong parent costs uploads but no file.
 
 Moments and recoveries have a JSON form, for the journal, a recovery's marker and a timeline's history file.
@@ -79,7 +79,7 @@ class Moment:
     added that were deleted shortly before or appeared shortly after. ``at`` is the target's time, or None for the end
     of the log. ``recoveries`` has those that have begun this timeline or an ancestor, oldest first. ``diverged`` says
     that the part before ends with another history of the same server, such as a clone's. ``recovered_at`` is set in
-    the origin of a branch, and is the `Recovery.made_at` of its server.
+    the origin of a branch, and is the `RecoveryRecord.made_at` of its server.
     """
 
     part: int
@@ -89,7 +89,7 @@ class Moment:
     committed: int = 0
     committed_at: datetime | None = None
     at: datetime | None = None
-    recoveries: tuple[Recovery, ...] = ()
+    recoveries: tuple[RecoveryRecord, ...] = ()
     diverged: bool = False
     recovered_at: datetime | None = None
 
@@ -100,7 +100,7 @@ class Moment:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class RecoveryRecord:
     """The record of a recovery that gave the files of ``moment``, and whose server began ``timeline``.
 
     The moment has no forks and no recoveries, because the history that has this record has them too. ``made_at`` is by
@@ -116,7 +116,7 @@ class Recovery:
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
+class RecoveryGap:
     """A period of one line without a recovery point, as between two old copies.
 
     Each kept point is at most at ``after`` and ``since``, or else at least at ``before`` and ``until``. The latter are
@@ -138,7 +138,7 @@ class Horizon:
     line: int
     lsn: int
     time: datetime
-    gaps: tuple[Gap, ...] = ()
+    gaps: tuple[RecoveryGap, ...] = ()
 
 
 class Why(Enum):
@@ -180,7 +180,7 @@ def new_branch(branches: Mapping[int, Branch], moment: Moment, run: int = NO_LIM
 
 
 def _branch_of_recovery(
-    branches: Mapping[int, Branch], moment: Moment, last: Recovery, run: int, began_us: int
+    branches: Mapping[int, Branch], moment: Moment, last: RecoveryRecord, run: int, began_us: int
 ) -> Branch:
     """Return the branch of a server on which no agent has run since its ``last`` recovery: it has that one's files."""
     forks = [(timeline, int(at)) for timeline, at in moment.forks if timeline < last.timeline]
@@ -408,7 +408,7 @@ def as_tree(chosen: Iterable[Chosen]) -> Iterator[Chosen]:
         yield each
 
 
-class Retention:
+class VersionRetention:
     """Decides which versions a moment from the horizon on can choose. Without a horizon, all are kept.
 
     For each branch that the log had not left at the horizon, these are its visible versions from the last *old* one on:
@@ -449,7 +449,7 @@ class Retention:
         return history
 
 
-def _without_gap(history: list[Version], gap: Gap) -> list[Version]:
+def _without_gap(history: list[Version], gap: RecoveryGap) -> list[Version]:
     """Return a path's versions without those that were made and replaced within a gap, clear of both its ends."""
     since = microseconds(gap.since) + SHORTLY_US
     until = microseconds(gap.until) - SHORTLY_US
@@ -497,9 +497,9 @@ def parse_moment(saved: Mapping[str, Any]) -> Moment:
     return Moment(**fields)
 
 
-def parse_recovery(saved: Mapping[str, Any]) -> Recovery:
+def parse_recovery(saved: Mapping[str, Any]) -> RecoveryRecord:
     """Read the record of a recovery from a JSON object with its fields."""
     made_at = datetime.fromisoformat(saved["made_at"])
-    return Recovery(
+    return RecoveryRecord(
         saved["server"], saved["timeline"], made_at, parse_moment(saved["moment"]), saved["confirmed_early"]
     )

@@ -6,11 +6,11 @@ from collections.abc import Callable
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.storage.files.objects import Place
+from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.pack import PackOpener
 
-Content = Callable[[Place, bytes], bytes]  # returns the chunk with a place and a name; raises Damaged
+Content = Callable[[ChunkPlace, bytes], bytes]  # returns the chunk with a place and a name; raises Damaged
 
 
 class ChunkOpener:
@@ -20,7 +20,7 @@ class ChunkOpener:
         self._opener = PackOpener(keyring)
         self._namer = ChunkNamer(keyring)
 
-    def open(self, name: bytes, place: Place, stored: bytes | memoryview) -> bytes:
+    def open(self, name: bytes, place: ChunkPlace, stored: bytes | memoryview) -> bytes:
         """Decrypt and decompress a chunk, and check it against its name. Raises Damaged."""
         plain = self._opener.chunk(name, place.location, stored)
         if not self._namer.is_named(plain, name):

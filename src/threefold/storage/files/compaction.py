@@ -19,9 +19,9 @@ from threefold.kernel.majority import QUORUM
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files import version as versions
 from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue, set_aside
-from threefold.storage.files.choice import SHORTLY_US, Gap, Horizon, Retention
+from threefold.storage.files.choice import SHORTLY_US, Horizon, RecoveryGap, VersionRetention
 from threefold.storage.files.journal import read_journal
-from threefold.storage.files.objects import ChunkRow, Container, Manifest, NoticeKind
+from threefold.storage.files.objects import ChunkRow, Container, NoticeKind, SetManifest
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.set_stores import SetStores, read_groups
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
@@ -90,7 +90,7 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
     if horizon is None:
         return 0
     table = catalogue.table
-    retention = Retention(catalogue.summary.branches, horizon)
+    retention = VersionRetention(catalogue.summary.branches, horizon)
     dropped = 0
     table.query("CREATE TABLE used (name BLOB)")
     for key, records in table.walk():
@@ -118,7 +118,9 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
     return dropped
 
 
-def _thinned(earlier: Iterable[tuple[int, int]], gaps: Iterable[Gap], horizon_us: int) -> tuple[tuple[int, int], ...]:
+def _thinned(
+    earlier: Iterable[tuple[int, int]], gaps: Iterable[RecoveryGap], horizon_us: int
+) -> tuple[tuple[int, int], ...]:
     """Return the periods after the horizon that lack versions, without those that another period contains."""
     new = [
         (versions.microseconds(each.since) + SHORTLY_US, versions.microseconds(each.until) - SHORTLY_US)
@@ -150,7 +152,7 @@ def _to_move(catalogue: Catalogue, *, repack: bool) -> dict[int, int]:
     return {at: live[at] for at in sorted(moving)}
 
 
-async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> Manifest:
+async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> SetManifest:
     """Upload all packs for the manifest ``number``, and return that manifest, which is not stored yet.
 
     The packs hold the chunks of the containers ``moving``, and the pieces of the lists of versions and chunks.
@@ -172,7 +174,7 @@ async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> 
         chunk_pieces = await _store_pieces(stores, packer, _chunk_pieces(catalogue, renumbered))
         await packer.end_pack()
         await uploads.finish()
-    return Manifest(catalogue.summary, tuple(packer.containers), version_pieces, chunk_pieces)
+    return SetManifest(catalogue.summary, tuple(packer.containers), version_pieces, chunk_pieces)
 
 
 async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -> None:
@@ -205,7 +207,7 @@ async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -
 
 
 def _compressed(
-    wanted: Sequence[tuple[bytes, objects.Place]], plain: Iterable[bytes]
+    wanted: Sequence[tuple[bytes, objects.ChunkPlace]], plain: Iterable[bytes]
 ) -> list[tuple[bytes, int, bytes]]:
     """Compress chunks that were read, and return the name, plain size and compressed bytes that `Packer.add` takes."""
     return [(name, place.size, compress(each)) for (name, place), each in zip(wanted, plain, strict=True)]
@@ -259,7 +261,7 @@ async def _store_pieces(stores: SetStores, packer: Packer, pieces: Iterator[byte
     return tuple(rows)
 
 
-async def _publish(catalogue: Catalogue, number: int, manifest: Manifest, horizon: Horizon | None) -> None:
+async def _publish(catalogue: Catalogue, number: int, manifest: SetManifest, horizon: Horizon | None) -> None:
     """Store a manifest on two stores under its claimed number, so that readers use it.
 
     Raises Unavailable if versions were dropped by a horizon and a new branch has begun meanwhile, or if too few stores
@@ -283,7 +285,7 @@ async def _has_new_branch(catalogue: Catalogue) -> bool:
     summary = catalogue.summary
     for run in range(summary.run + 1, await stores.newest(object_keys.RUNS, summary.run) + 1):
         found = await stores.copies(object_keys.slot_key(stores.name, run, 0), objects.decode_slot, wanted=QUORUM)
-        if any(isinstance(each, objects.Entry) and each.branches for each in found):
+        if any(isinstance(each, objects.JournalEntry) and each.branches for each in found):
             return True
     return False
 
@@ -294,7 +296,7 @@ async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: N
     Only the newest manifest without its pieces, and the headers of the journal since, are read. ``on_lost`` gets the
     key of each entry that no store has intact. Raises Unavailable or Damaged.
     """
-    number, manifest = await newer_manifest(stores, 0) or (0, Manifest(objects.Summary(), (), (), ()))
+    number, manifest = await newer_manifest(stores, 0) or (0, SetManifest(objects.JournalSummary(), (), (), ()))
     found: dict[str, int] = {}
     if number:
         found[object_keys.numbered(object_keys.MANIFESTS, stores.name, number)] = 0
@@ -310,7 +312,7 @@ async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: N
     return found | {each.key: each.base + each.size for each in containers}
 
 
-async def settled_manifest(stores: SetStores) -> tuple[int, Manifest] | None:
+async def settled_manifest(stores: SetStores) -> tuple[int, SetManifest] | None:
     """Return the number and content of the manifest on account of which prune may delete, or None if there is none.
 
     That is the manifest with the newest claim, if two stores have it. Raises Unavailable or Damaged.
@@ -323,7 +325,7 @@ async def settled_manifest(stores: SetStores) -> tuple[int, Manifest] | None:
     return number, copies[0]
 
 
-def unneeded(name: str, number: int, manifest: Manifest, listed: Iterable[str]) -> set[str]:
+def unneeded(name: str, number: int, manifest: SetManifest, listed: Iterable[str]) -> set[str]:
     """Return those of the ``listed`` keys of the set ``name`` that a `settled_manifest` has made unnecessary.
 
     Before deleting them, the caller has to check that the manifest's packs exist.
@@ -333,7 +335,7 @@ def unneeded(name: str, number: int, manifest: Manifest, listed: Iterable[str]) 
     return {each for each, at in keys if at and at.name == name and _is_replaced(at, number, manifest.summary)}
 
 
-def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.Summary) -> bool:
+def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.JournalSummary) -> bool:
     """Decide whether the manifest with this number supersedes an object that it does not name, so that it may go.
 
     ``covered`` is the manifest's summary. Claims stay. So do the slots after the end of a run, because one of them is

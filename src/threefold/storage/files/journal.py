@@ -15,36 +15,36 @@ from typing import Final, NamedTuple
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import object_keys
-from threefold.storage.files.objects import Entry, decode_slot
+from threefold.storage.files.objects import JournalEntry, decode_slot
 from threefold.storage.files.set_stores import SetStores
 
 WINDOW: Final = 8  # a writer sends a slot only when the one this far before it is on two stores
 _PARALLEL: Final = 16
 
 
-class Slot(NamedTuple):
+class JournalSlot(NamedTuple):
     """A position in the journal that counts, with its entry. ``entry`` is None if it is lost on all stores."""
 
     run: int
     slot: int
-    entry: Entry | None
+    entry: JournalEntry | None
 
 
 class RewoundError(Exception):
     """A new run counts fewer slots than the reader has used, so it has to read everything again."""
 
 
-async def copies_of(stores: SetStores, run: int, slot: int, wanted: int = 1) -> list[Entry]:
+async def copies_of(stores: SetStores, run: int, slot: int, wanted: int = 1) -> list[JournalEntry]:
     """Read the entry in a slot until ``wanted`` stores have returned it, and return the copies that were found.
 
     The list is empty if the slot is empty or sealed. Raises Unavailable or Damaged.
     """
     key = object_keys.slot_key(stores.name, run, slot)
-    found = await stores.copies(key, decode_slot, counts=lambda each: isinstance(each, Entry), wanted=wanted)
-    return [each for each in found if isinstance(each, Entry)]
+    found = await stores.copies(key, decode_slot, counts=lambda each: isinstance(each, JournalEntry), wanted=wanted)
+    return [each for each in found if isinstance(each, JournalEntry)]
 
 
-async def read_journal(stores: SetStores, run: int, count: int, *, thorough: bool) -> AsyncIterator[Slot]:
+async def read_journal(stores: SetStores, run: int, count: int, *, thorough: bool) -> AsyncIterator[JournalSlot]:
     """Yield the slots of the journal that count, in order, beginning after the first ``count`` slots of ``run``.
 
     With ``thorough``, the reader also looks for entries beyond a lost one at the end. Without it, RewoundError is
@@ -94,21 +94,21 @@ async def _spans(stores: SetStores, first: int) -> dict[int, int | None]:
     return spans | {run: end} if run == first > 0 else spans
 
 
-async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) -> AsyncIterator[Slot]:
+async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) -> AsyncIterator[JournalSlot]:
     """Yield the slots of a run from ``first`` to before ``end``, reading several at a time.
 
     If ``end`` is None, the slots end before the first one that is empty or sealed. A damaged slot is yielded as lost.
     """
 
-    async def read(slot: int) -> Slot:
+    async def read(slot: int) -> JournalSlot:
         """Read one slot. If it has only damaged copies, note that and return it without an entry."""
         try:
-            return Slot(run, slot, next(iter(await copies_of(stores, run, slot)), None))
+            return JournalSlot(run, slot, next(iter(await copies_of(stores, run, slot)), None))
         except UnknownMasterKey:
             raise
         except Damaged:
             damaged.add(slot)
-            return Slot(run, slot, None)
+            return JournalSlot(run, slot, None)
 
     damaged: set[int] = set()
     parallel = 1  # most readers of the head find nothing new

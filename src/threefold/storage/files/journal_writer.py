@@ -24,8 +24,8 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.journal import WINDOW, Slot, copies_of
-from threefold.storage.files.objects import Entry, Summary
+from threefold.storage.files.journal import WINDOW, JournalSlot, copies_of
+from threefold.storage.files.objects import JournalEntry, JournalSummary
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.set_stores import TIMEOUT_S, SetStores, read_groups
 from threefold.storage.stores.confirm import KeyTaken, Stored
@@ -91,7 +91,7 @@ class JournalWriter:
         if self.failure is not None:
             raise self.failure
 
-    def append(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> int:
+    def append(self, entry: JournalEntry, own_pack: bytes = b"", packer: Packer | None = None) -> int:
         """Begin to store an entry in the next slot, and return its size in bytes. Call `wait_for_room` first.
 
         ``own_pack`` is the content that is stored inside the entry. The entry's other packs must be on two stores
@@ -127,7 +127,7 @@ class JournalWriter:
         self.on_change()
 
 
-async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entry]) -> JournalWriter:
+async def begin_run(catalogue: Catalogue, opening: Callable[[JournalSummary, int], JournalEntry]) -> JournalWriter:
     """Take the journal over from any earlier agent, load the catalogue, and return the writer of the new run.
 
     ``opening`` returns the entry for slot 0, without content, given the catalogue's summary and the new run's number.
@@ -154,7 +154,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entr
         if isinstance(error, TimeoutError):
             raise Unavailable(f"too few stores answer to begin storing {stores.name}") from None
         raise
-    catalogue.add(Slot(writer.run, 0, replace(own, follows=follows)))
+    catalogue.add(JournalSlot(writer.run, 0, replace(own, follows=follows)))
     return writer
 
 
@@ -165,7 +165,7 @@ async def fence(stores: SetStores) -> None:
     """
     catalogue = Catalogue(stores, chunks=False)
     try:
-        await begin_run(catalogue, lambda *_: Entry())
+        await begin_run(catalogue, lambda *_: JournalEntry())
     finally:
         catalogue.close()
         await stores.close()
@@ -220,7 +220,7 @@ async def _seal(stores: SetStores, run: int, slot: int) -> bool:
     return list(map(is_seal, answers)).count(True) >= QUORUM
 
 
-async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]]:
+async def _weak_tail(catalogue: Catalogue) -> tuple[list[JournalEntry], tuple[int, int]]:
     """Return the last entries of the journal that the new run has to repeat, and the place that it follows.
 
     These are the entries from the first one that is not on two stores. The place is the run, and the number of its
@@ -237,7 +237,7 @@ async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]
     return [], (catalogue.summary.run, catalogue.summary.count)
 
 
-async def _with_own_content(stores: SetStores, packer: Packer, entry: Entry) -> tuple[Entry, bytes]:
+async def _with_own_content(stores: SetStores, packer: Packer, entry: JournalEntry) -> tuple[JournalEntry, bytes]:
     """Copy all chunks of a repeated entry into ``packer``, and return the entry with the copies, and its own pack.
 
     Chunks in packs are copied, too: a manifest may cover the original entry, and have replaced those packs.

@@ -63,7 +63,7 @@ class NoticeKind(StrEnum):
     BUSY = "busy"  # commits did not wait for a large file that changed all the time
 
 
-class Notice(NamedTuple):
+class SetNotice(NamedTuple):
     """A period in which the stored files may differ from the application's. A recovery into it shows ``text``.
 
     - ``kind`` is a `NoticeKind`, or a kind of a later version.
@@ -104,10 +104,10 @@ class Volume(NamedTuple):
     held_us: int = 0
 
 
-Notices = dict[tuple[str, str, int, int], Notice]
+Notices = dict[tuple[str, str, int, int], SetNotice]
 
 
-def add_notices(known: Notices, new: Iterable[Notice]) -> None:
+def add_notices(known: Notices, new: Iterable[SetNotice]) -> None:
     """Add the notices of an entry to ``known``, and drop ended ones if there are more than `_MAX_NOTICES`.
 
     A notice marks a period in which the stored files may differ from the real ones. The oldest notices of the frequent
@@ -120,7 +120,7 @@ def add_notices(known: Notices, new: Iterable[Notice]) -> None:
             del known[each.identity]
 
 
-def _importance(notice: Notice) -> tuple[bool, int]:
+def _importance(notice: SetNotice) -> tuple[bool, int]:
     """Return the key that sorts first the notices to drop first: the frequent kinds, and of each the oldest."""
     return notice.kind not in {NoticeKind.OPEN, NoticeKind.UNSEEN}, notice.until_us
 
@@ -137,7 +137,7 @@ class Container(NamedTuple):
     size: int
 
 
-class Place(NamedTuple):
+class ChunkPlace(NamedTuple):
     """Where a chunk is: at ``offset`` of the pack that begins at ``base`` of the object ``key``."""
 
     key: str
@@ -176,7 +176,7 @@ class Unstored(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class JournalEntry:
     """The content of a slot of the journal: new versions, the locations of their chunks, and the agent's state.
 
     The entry's own pack is the container with an empty key.
@@ -206,13 +206,13 @@ class Entry:
     unstored: tuple[Unstored, ...] = ()
     known_us: int = 0
     stopped: bool = False
-    notices: tuple[Notice, ...] = ()
+    notices: tuple[SetNotice, ...] = ()
     volumes: tuple[Volume, ...] | None = None
     parents: tuple[Version, ...] = ()
 
 
 @dataclass(slots=True)
-class Summary:
+class JournalSummary:
     """What the journal says apart from versions and chunks, after the first ``count`` slots of ``run``."""
 
     run: int = 0
@@ -232,7 +232,7 @@ class Summary:
     volumes: tuple[Volume, ...] = ()
     parents: tuple[Version, ...] = ()
 
-    def add(self, run: int, slot: int, entry: Entry) -> None:
+    def add(self, run: int, slot: int, entry: JournalEntry) -> None:
         """Update the summary with the next entry of the journal, which is in this slot of this run."""
         self.run, self.count, self.packs = run, slot + 1, entry.packs
         self.source = entry.source or self.source
@@ -250,13 +250,13 @@ class Summary:
 
 
 @dataclass(frozen=True, slots=True)
-class Manifest:
+class SetManifest:
     """The state of a set up to a slot of its journal, which replaces the journal up to there.
 
     The versions, in tree order, and the chunk table are cut into pieces, which are stored as chunks in ``containers``.
     """
 
-    summary: Summary
+    summary: JournalSummary
     containers: tuple[Container, ...]
     version_pieces: tuple[ChunkRow, ...]
     chunk_pieces: tuple[ChunkRow, ...]
@@ -276,13 +276,13 @@ def unpack_rows(table: bytes) -> Iterator[ChunkRow]:
     return _CHUNK.iter_unpack(table)
 
 
-def place_of(containers: Sequence[Container], index: int, offset: int, stored: int, size: int) -> Place:
+def place_of(containers: Sequence[Container], index: int, offset: int, stored: int, size: int) -> ChunkPlace:
     """Return where a chunk is stored, given the numbers of its row in a chunk table that refers to ``containers``."""
     key, pack, base, _ = containers[index]
-    return Place(key, pack, base, offset, stored, size)
+    return ChunkPlace(key, pack, base, offset, stored, size)
 
 
-def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+def encode_entry(entry: JournalEntry, pack: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:
     """Return the stored bytes of a journal entry: its encrypted header, and then ``pack``, its own content."""
     record = {
         "containers": entry.containers,
@@ -309,7 +309,7 @@ def encode_marker(key: str, keyring: Keyring, nonce: bytes) -> bytes:
     return _encode({"marker": True}, b"", key, keyring, nonce)
 
 
-def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+def encode_manifest(manifest: SetManifest, key: str, keyring: Keyring, nonce: bytes) -> bytes:
     """Return the stored bytes of a manifest, which are valid only under the object key ``key``."""
     summary = manifest.summary
     record = {
@@ -341,14 +341,14 @@ def header_end(key: str, start: bytes) -> int:
     return _START.size + int(_START.unpack_from(start)[1])
 
 
-def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
+def decode_slot(key: str, body: bytes, keyring: Keyring) -> JournalEntry | Seal:
     """Decode the header of an entry, a seal or a claim. A claim is returned as a `Seal`. Raises Damaged."""
     record, rest = _decode(key, body, keyring)
     if "marker" in record:
         return Seal()
     own = {"key": key, "base": header_end(key, body)}
     containers = (Container(*each) for each in record["containers"])
-    return Entry(
+    return JournalEntry(
         versions=rest[record["chunks"] :],
         chunks=rest[: record["chunks"]],
         containers=tuple(each if each.key else each._replace(**own) for each in containers),  # type: ignore[arg-type]
@@ -362,17 +362,17 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
         unstored=tuple(map(Unstored._make, record.get("unstored", ()))),
         known_us=record.get("known", 0),
         stopped=record.get("stopped", False),
-        notices=tuple(map(Notice._make, record.get("notices", ()))),
+        notices=tuple(map(SetNotice._make, record.get("notices", ()))),
         volumes=None if record.get("volumes") is None else tuple(map(Volume._make, record["volumes"])),
         parents=_parse_parents(record),
     )
 
 
-def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
+def decode_manifest(key: str, body: bytes, keyring: Keyring) -> SetManifest:
     """Verify and decode the stored manifest of a set, without reading its pieces. Raises Damaged."""
     record, rest = _decode(key, body, keyring)
     pieces = tuple(unpack_rows(rest))
-    summary = Summary(
+    summary = JournalSummary(
         run=record["covers"][0],
         count=record["covers"][1],
         packs=record["packs"],
@@ -386,12 +386,12 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         unstored={line: tuple(map(Unstored._make, paths)) for line, paths in record.get("unstored", ())},
         known_us=record.get("known", 0),
         stopped=record.get("stopped", False),
-        notices={each.identity: each for each in map(Notice._make, record.get("notices", ()))},
+        notices={each.identity: each for each in map(SetNotice._make, record.get("notices", ()))},
         volumes=tuple(map(Volume._make, record.get("volumes", ()))),
         parents=_parse_parents(record),
     )
     containers = tuple(Container(*each) for each in record["containers"])
-    return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
+    return SetManifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
 
 
 def is_seal(key: str, body: bytes, keyring: Keyring) -> bool:
@@ -416,12 +416,12 @@ def check_object(key: str, body: bytes, keyring: Keyring) -> None:
         validation.check_object(packs.pack_key(each.pack), rest, keyring)
 
 
-def joined(entries: Sequence[Entry]) -> Entry:
+def joined(entries: Sequence[JournalEntry]) -> JournalEntry:
     """Merge entries, in their order, into one entry, as slot 0 of a new run needs to repeat them.
 
     The chunks stay in their containers. ``settled``, ``packs`` and ``follows`` are not carried over.
     """
-    found = Entry()
+    found = JournalEntry()
     for entry in entries:
         rows = ((name, at + len(found.containers), *rest) for name, at, *rest in unpack_rows(entry.chunks))
         found = replace(

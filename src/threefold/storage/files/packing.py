@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.storage.files import object_keys
-from threefold.storage.files.objects import ChunkRow, Container, Entry, pack_rows
+from threefold.storage.files.objects import ChunkRow, Container, JournalEntry, pack_rows
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.copies import is_slow
 from threefold.storage.vault.pack import PackBuilder
@@ -54,7 +54,7 @@ class Packer:
             key = object_keys.pack_key(self._stores.name, self._builder.pack)
             await self._uploads.put(key, self._finish(self._builder, key))
 
-    async def entry(self, entry: Entry) -> tuple[Entry, bytes]:
+    async def entry(self, entry: JournalEntry) -> tuple[JournalEntry, bytes]:
         """Finish packing, and return ``entry`` with the locations of the chunks, and the pack to store inside it.
 
         The last pack goes inside the entry if it is small; otherwise it is uploaded, and the returned pack is empty.

@@ -23,7 +23,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import object_keys, objects
 from threefold.storage.files.chunk_opener import ChunkOpener
-from threefold.storage.files.objects import Place
+from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.stores.connections import CONNECTIONS
@@ -59,7 +59,7 @@ _HINT: Final = "two of the three stores are needed: see `threefold status`"
 
 
 @dataclass(slots=True)
-class Copies(Generic[T]):
+class ObjectCopies(Generic[T]):
     """What the stores hold under one key. A store that is in none of the fields is unknown."""
 
     valid: dict[str, T] = field(default_factory=dict)
@@ -149,7 +149,7 @@ class SetStores:
         treated like an absent one. Raises Unavailable if too few stores answer, and Damaged if damaged copies leave the
         result open.
         """
-        found: Copies[T] = Copies()
+        found: ObjectCopies[T] = ObjectCopies()
         until = self.clock.monotonic() + TIMEOUT_S
         pause = _PAUSES_S[0]
 
@@ -180,7 +180,7 @@ class SetStores:
             await self.clock.sleep(pause)
             pause = min(2 * pause, _PAUSES_S[1])
 
-    async def _is_decisive(self, found: Copies[T]) -> bool | None:
+    async def _is_decisive(self, found: ObjectCopies[T]) -> bool | None:
         """Decide whether the answers prove that no copy that counts exists: all stores have answered, or enough voters.
 
         A store that lacks the log's ``format`` object is no voter, because it may have lost its data. Next to a damaged
@@ -199,7 +199,11 @@ class SetStores:
         return isinstance(await store.read(FORMAT, length=1), bytes)
 
     async def _ask(
-        self, key: str, decode: Callable[[str, bytes, Keyring], T], found: Copies[T], grace: Callable[[], float | None]
+        self,
+        key: str,
+        decode: Callable[[str, bytes, Keyring], T],
+        found: ObjectCopies[T],
+        grace: Callable[[], float | None],
     ) -> None:
         """Read the header of ``key`` once from each store that has not answered yet, and record the answers.
 
@@ -287,7 +291,7 @@ class SetStores:
             return not isinstance(damage, UnknownMasterKey)
         return False
 
-    async def chunks(self, wanted: Sequence[tuple[bytes, Place]]) -> list[bytes]:
+    async def chunks(self, wanted: Sequence[tuple[bytes, ChunkPlace]]) -> list[bytes]:
         """Read chunks of one object with one request, and return their verified content.
 
         ``wanted`` must be in the order of the offsets. Raises as `Reader.read` does.
@@ -311,7 +315,7 @@ class SetStores:
         # Every copy has a damaged chunk, but perhaps a different one in each.
         return [(await self.chunks([one]))[0] for one in wanted]
 
-    def open_chunk(self, name: bytes, place: Place, stored: bytes) -> bytes:
+    def open_chunk(self, name: bytes, place: ChunkPlace, stored: bytes) -> bytes:
         """Decrypt and decompress a chunk, and check it against its name. Thread-safe. Raises Damaged."""
         return self.opener.open(name, place, stored)
 
@@ -453,7 +457,7 @@ class SetStores:
         return None
 
 
-def read_groups(wanted: Sequence[tuple[bytes, Place]]) -> Iterator[Sequence[tuple[bytes, Place]]]:
+def read_groups(wanted: Sequence[tuple[bytes, ChunkPlace]]) -> Iterator[Sequence[tuple[bytes, ChunkPlace]]]:
     """Divide the chunks of one object into groups that are each read with one request.
 
     The groups are limited by their plain size, which can be far above the stored size.

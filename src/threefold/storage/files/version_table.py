@@ -96,7 +96,7 @@ def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
     )
 
 
-class Page:
+class VersionPage:
     """Some versions in tree order: the sort key, the record and the status of each."""
 
     def __init__(self, keys: list[bytes], records: list[bytes]) -> None:
@@ -118,9 +118,9 @@ class Page:
         return zip(self.keys, self.records, strict=True)
 
 
-def page_of(rows: Sequence[Row]) -> Page:
+def page_of(rows: Sequence[Row]) -> VersionPage:
     """Convert rows of versions to a page."""
-    return Page([row[0] for row in rows], [row[2] for row in rows])
+    return VersionPage([row[0] for row in rows], [row[2] for row in rows])
 
 
 class VersionTable(Scratch):
@@ -180,15 +180,15 @@ class VersionTable(Scratch):
 
         Paths whose sort key is below ``start`` are skipped.
         """
-        for key, rows in groupby(chain.from_iterable(map(Page.items, self.pages(under, start))), itemgetter(0)):
+        for key, rows in groupby(chain.from_iterable(map(VersionPage.items, self.pages(under, start))), itemgetter(0)):
             yield key, [row[1] for row in rows]
 
-    def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[Page]:
+    def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[VersionPage]:
         """Return the versions that `walk` yields, in pages of many paths. A page has all versions of its paths."""
         first, end = versions.below(under)
         return self._pages(max(first, start), end)
 
-    def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+    def _pages(self, first: bytes, end: bytes) -> Iterator[VersionPage]:
         """Return the versions with sort keys from ``first`` to before ``end``, in pages."""
         return map(page_of, self._rows(first, end))
 
@@ -202,7 +202,7 @@ class VersionTable(Scratch):
         yield rows
 
 
-class _Block(Page):
+class _Block(VersionPage):
     """The versions in one row of the table ``blocks``. They have consecutive numbers from ``number`` on."""
 
     def __init__(self, number: int, keys: bytes, stats: bytes, records: bytes) -> None:
@@ -222,11 +222,11 @@ class _Block(Page):
         """Return the block's versions from index ``first`` to before ``end``, as rows of key, number and record."""
         return zip(self.keys[first:end], count(self._number + first), self.records[first:end])
 
-    def part(self, first: int, end: int) -> Page:
+    def part(self, first: int, end: int) -> VersionPage:
         """Return the block's versions from index ``first`` to before ``end`` as a page."""
         if end - first == len(self.keys):
             return self
-        return Page(self.keys[first:end], self.records[first:end])
+        return VersionPage(self.keys[first:end], self.records[first:end])
 
 
 class BlockTable(VersionTable):
@@ -254,11 +254,11 @@ class BlockTable(VersionTable):
         while len(keys) - first >= _BLOCK_VERSIONS // 4:
             last_key = keys[min(first + _BLOCK_VERSIONS, len(keys)) - 1]
             end = bisect_right(keys, last_key)  # all versions of a path are in one block
-            self._add_block(Page(keys[first:end], parts[first:end]))
+            self._add_block(VersionPage(keys[first:end], parts[first:end]))
             first = end
         self._insert(zip(keys[first:], self._numbers, parts[first:], strict=False))
 
-    def _add_block(self, block: Page) -> None:
+    def _add_block(self, block: VersionPage) -> None:
         """Store a block so that the key ranges of all blocks stay apart.
 
         If it overlaps several blocks, its versions are stored as rows instead. A single block that it overlaps is
@@ -330,7 +330,7 @@ class BlockTable(VersionTable):
         self.query("CREATE INDEX by_inode ON block_inodes (inode)")
         self._has_inodes = True
 
-    def _pages(self, first: bytes, end: bytes) -> Iterator[Page]:
+    def _pages(self, first: bytes, end: bytes) -> Iterator[VersionPage]:
         """Yield the versions with keys from ``first`` to before ``end`` in pages, merging blocks and rows in order."""
         for block in self._blocks(first, end):
             at, block_end = bisect_left(block.keys, first), min(end, block.keys[-1] + b"\0")

@@ -17,7 +17,7 @@ from typing import Final
 SMALL_BYTES: Final = 32 * 1024  # TCP sends this much before a limit of its rate has any effect
 
 
-class Need(IntEnum):
+class Urgency(IntEnum):
     """How urgent a transfer is at this moment, the most urgent first."""
 
     AWAITED = 0  # commits wait for it
@@ -40,7 +40,7 @@ class Transfer:
     """One attempt to send ``size`` bytes to a store. Times are those of the event loop."""
 
     size: int
-    need: Callable[[], Need]
+    need: Callable[[], Urgency]
     rules: Rules
     on_socket: Callable[[Transfer, int], None]
     on_progress: Callable[[Transfer, int], None]
@@ -79,7 +79,7 @@ def is_watched() -> bool:
     transfer = _own_transfer()
     if transfer is None or transfer.size <= SMALL_BYTES:
         return False
-    return transfer.is_slow or transfer.need() is not Need.AWAITED
+    return transfer.is_slow or transfer.need() is not Urgency.AWAITED
 
 
 def announce(descriptor: int) -> None:

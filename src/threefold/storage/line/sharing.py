@@ -25,8 +25,8 @@ from math import inf
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from threefold.storage.line.carrier import CURRENT, SMALL_BYTES, Need, Rules, Transfer
-from threefold.storage.line.tcp_flows import Flow, TcpFlows
+from threefold.storage.line.carrier import CURRENT, SMALL_BYTES, Rules, Transfer, Urgency
+from threefold.storage.line.tcp_flows import TcpFlow, TcpFlows
 from threefold.storage.line.uplink import (
     MAX_QUEUE_S,
     MIN_RATE,
@@ -49,14 +49,14 @@ _USUAL_RULES: Final = Rules()
 _rules: Final = ContextVar("rules", default=_USUAL_RULES)
 
 
-class Sample(NamedTuple):
+class TransferSample(NamedTuple):
     """What one transfer has delivered since the previous measurement, and behind how long a queue."""
 
     sent: int
     queue_s: float
 
 
-def delay_of(samples: Collection[Sample]) -> float:
+def delay_of(samples: Collection[TransferSample]) -> float:
     """Return the queue that the transfers to one store share. One without packets in flight shows none."""
     return min((each.queue_s for each in samples if each.queue_s), default=0.0)
 
@@ -85,7 +85,7 @@ class Route:
     @property
     def awaited_bytes(self) -> int:
         """Return how many bytes of the transfers that commits wait for have yet to arrive."""
-        awaited = [each for each in (*self.waiting, *self.running) if each.need() is Need.AWAITED]
+        awaited = [each for each in (*self.waiting, *self.running) if each.need() is Urgency.AWAITED]
         return sum(max(each.size - each.delivered, 0) for each in awaited)
 
     @property
@@ -102,12 +102,12 @@ class Route:
         rate = sum(each.delivered / (now - each.began_at) for each in late.running if now > each.began_at)
         return not self.speed.is_measured or self.speed.rate > 2 * rate
 
-    def admit(self, need: Need, now: float) -> None:
+    def admit(self, need: Urgency, now: float) -> None:
         """Begin the waiting transfers of this ``need``, as far as the store's speed allows."""
         for transfer in [each for each in self.waiting if each.need() is need]:
             transfer.is_slow = self.speed.is_slow_for(transfer.size)
             flying = sum(each.size for each in self.moving(now) if each.need() <= need)
-            takes_turns = transfer.is_slow or need is not Need.AWAITED
+            takes_turns = transfer.is_slow or need is not Urgency.AWAITED
             if takes_turns and not self.speed.has_room(flying, transfer.size):
                 return
             self._begin(transfer, now)
@@ -143,12 +143,14 @@ class Route:
         """Count bytes that have arrived. A long awaited transfer shows the store's speed before it ends."""
         transfer.delivered += sent
         transfer.moved_at = self._arrived_at = now
-        if transfer.need() <= Need.SPARE:
+        if transfer.need() <= Urgency.SPARE:
             self._awaited_arrived_at = now
-        if transfer.need() is Need.AWAITED and now - transfer.began_at > _LONG_S:
+        if transfer.need() is Urgency.AWAITED and now - transfer.began_at > _LONG_S:
             self.speed.record(transfer.delivered, now - transfer.began_at, crowded=transfer.was_crowded)
 
-    def adapt(self, samples: Mapping[Transfer, Sample], seconds: float, shared_s: float, *, commits_wait: bool) -> None:
+    def adapt(
+        self, samples: Mapping[Transfer, TransferSample], seconds: float, shared_s: float, *, commits_wait: bool
+    ) -> None:
         """Adjust the limits to the ``samples`` of the last ``seconds``. ``shared_s`` is the uplink's queue."""
         for limit in (self._awaited, self._spare, self.background):
             own = [sample for each, sample in samples.items() if self._limit_of(each, commits_wait) is limit]
@@ -174,11 +176,11 @@ class Route:
         A connection that was only guessed never pauses, because it might carry the log instead.
         """
         need = transfer.need()
-        if need is Need.AWAITED:
+        if need is Urgency.AWAITED:
             return self._awaited
-        if need is Need.SPARE:
+        if need is Urgency.SPARE:
             return self._spare
-        pauses = need is Need.PAUSED or commits_wait
+        pauses = need is Urgency.PAUSED or commits_wait
         return None if pauses and not transfer.ports else self.background
 
 
@@ -189,7 +191,7 @@ class Line:
         self.flows = TcpFlows()
         self.yielded_s = 0.0  # how long background transfers ran with a limit that a queue had caused
         self._routes: WeakKeyDictionary[object, Route] = WeakKeyDictionary()
-        self._measured: dict[Transfer, Flow] = {}
+        self._measured: dict[Transfer, TcpFlow] = {}
         self._limits: dict[int, float] = {}  # by connection
         self._recent: deque[tuple[dict[Route, int], float]] = deque(maxlen=_RATE_MEASUREMENTS)  # bytes and seconds
         self._arrived: Counter[Route] = Counter()  # bytes since the last measurement
@@ -210,13 +212,15 @@ class Line:
         return self._routes[store]
 
     @asynccontextmanager
-    async def turn(self, store: object, size: int, need: Callable[[], Need] | None = None) -> AsyncIterator[Transfer]:
+    async def turn(
+        self, store: object, size: int, need: Callable[[], Urgency] | None = None
+    ) -> AsyncIterator[Transfer]:
         """Wait until a create of ``size`` bytes may begin, and regulate it while the caller performs it in the context.
 
         ``need`` is asked again and again. Without it, the create runs in the background, under the task's `Rules`.
         """
         rules = _rules.get()
-        need = need or (lambda: Need.PAUSED if rules.paused() else Need.BACKGROUND)
+        need = need or (lambda: Urgency.PAUSED if rules.paused() else Urgency.BACKGROUND)
         route = self.route(store)
         transfer = Transfer(size, need, rules, self._on_socket, partial(self._on_progress, route))
         route.waiting.append(transfer)
@@ -241,7 +245,9 @@ class Line:
 
     def _commits_wait(self, now: float) -> bool:
         """Return whether commits wait for a slow transfer that makes progress."""
-        return any(each.is_slow and each.need() is Need.AWAITED for route in self._busy() for each in route.moving(now))
+        return any(
+            each.is_slow and each.need() is Urgency.AWAITED for route in self._busy() for each in route.moving(now)
+        )
 
     # --- regulating ---
 
@@ -249,13 +255,13 @@ class Line:
         """Begin the transfers whose turn it is, and bring the limits of all connections up to date."""
         now, routes = loop_time(), self._busy()
         for route in routes:
-            route.admit(Need.AWAITED, now)
-            route.admit(Need.SPARE, now)
+            route.admit(Urgency.AWAITED, now)
+            route.admit(Urgency.SPARE, now)
         commits_wait = self._commits_wait(now)
         limits = {}
         for route in routes:
             if not commits_wait:
-                route.admit(Need.BACKGROUND, now)
+                route.admit(Urgency.BACKGROUND, now)
             others = [each.background.rate for each in routes if each is not route]
             for transfer, rate in route.rates(others, commits_wait=commits_wait).items():
                 if transfer.connection is not None and rate < inf:
@@ -337,7 +343,7 @@ class Line:
                 self._attach(transfer, fitting[-1])
                 del sending[fitting[-1]]
 
-    def _samples(self, route: Route, now: float) -> dict[Transfer, Sample]:
+    def _samples(self, route: Route, now: float) -> dict[Transfer, TransferSample]:
         """Note the progress of the transfers to one store, and return a sample for each that is sending."""
         samples = {}
         for transfer in route.running:
@@ -353,7 +359,7 @@ class Line:
                 transfer.was_crowded |= flow.queue_s > MAX_QUEUE_S or flow.lost > before.lost
                 self._on_progress(route, transfer, sent)
             if flow.unsent or flow.unacknowledged:
-                samples[transfer] = Sample(sent, flow.queue_s)
+                samples[transfer] = TransferSample(sent, flow.queue_s)
             elif transfer.ports:  # the library may give the connection to another request
                 self._detach(transfer)
         return {each: samples[each] for each in route.moving(now) if each in samples}

@@ -21,7 +21,7 @@ _MAX_PACKET_BYTES: Final = 10_000  # only the loopback device has larger packets
 
 
 @dataclass(frozen=True, slots=True)
-class Flow:
+class TcpFlow:
     """A measurement of one connection."""
 
     port: int  # the peer's
@@ -45,13 +45,13 @@ class TcpFlows:
         self._descriptors[inode] = descriptor
         return inode
 
-    def search(self) -> dict[int, Flow]:
+    def search(self) -> dict[int, TcpFlow]:
         """Find and measure all connections among the open files, also those of libraries."""
         self._descriptors = open_sockets()
         self._min_rtts.clear()  # a route may have changed
         return {inode: flow for inode in self._descriptors if (flow := self.measure(inode))}
 
-    def measure(self, inode: int) -> Flow | None:
+    def measure(self, inode: int) -> TcpFlow | None:
         """Measure one connection. Returns None if it is closed, or is not TCP."""
         try:
             with self._socket(inode) as connection:
@@ -62,7 +62,7 @@ class TcpFlows:
         min_rtt = self._min_rtts[peer] = min(self._min_rtts.get(peer, info.min_rtt), info.min_rtt)
         # Without packets in flight, the round-trip time is an average of earlier ones.
         may_queue = info.unacked and info.snd_mss < _MAX_PACKET_BYTES
-        return Flow(
+        return TcpFlow(
             port=peer[1],
             delivered=info.bytes_acked + info.sacked * info.snd_mss,
             unsent=info.notsent_bytes,

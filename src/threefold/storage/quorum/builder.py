@@ -14,7 +14,7 @@ from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.history import wal_of
-from threefold.storage.quorum.objects import Frame, LogObject
+from threefold.storage.quorum.objects import CompressedWal, LogObject
 
 # Pieces of at least this size keep their own zstd frame. Smaller ones are joined, because they compress better
 # together.
@@ -43,14 +43,14 @@ class WholeSegment:
     timeline: int
     start: Lsn
     end: Lsn
-    parts: tuple[bytes | Frame, ...]
+    parts: tuple[bytes | CompressedWal, ...]
     next_epoch: int
     next_slot: int
 
     @property
     def size(self) -> int:
         """Return the bytes of its pieces, of which the small ones are not compressed yet."""
-        return sum(len(part.compressed if isinstance(part, Frame) else part) for part in self.parts)
+        return sum(len(part.compressed if isinstance(part, CompressedWal) else part) for part in self.parts)
 
 
 class SegmentBuilder:
@@ -64,7 +64,7 @@ class SegmentBuilder:
         self._segment_bytes = segment_bytes
         self._large_bytes = large_bytes
         self._start = start
-        self._parts: list[bytes | Frame] = []  # the segment's pieces so far
+        self._parts: list[bytes | CompressedWal] = []  # the segment's pieces so far
         self._small = bytearray()  # the small pieces after them, not yet joined
         self._size = 0
         self._timeline = 0
@@ -105,7 +105,7 @@ class SegmentBuilder:
                 self._gather_small()
                 if settled.compressed is not None and len(part) == len(data):  # the frame holds all of `data`
                     # A copy, because the result of zstandard keeps its whole, larger output buffer allocated.
-                    self._parts.append(Frame(bytes(memoryview(settled.compressed))))
+                    self._parts.append(CompressedWal(bytes(memoryview(settled.compressed))))
                 else:
                     self._parts.append(part)
 

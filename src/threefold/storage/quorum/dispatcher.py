@@ -19,7 +19,7 @@ from threefold.storage.quorum.constants import QUORUM, STORES, WINDOW
 from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.line_budget import LineBudget
 from threefold.storage.quorum.object_keys import bundled_slot_keys
-from threefold.storage.quorum.objects import Frame, Header
+from threefold.storage.quorum.objects import CompressedWal, Header
 from threefold.storage.quorum.requests import Create, Read
 from threefold.storage.quorum.send_queue import QueuedObject, SendQueue
 from threefold.storage.quorum.short_bundles import ShortBundler
@@ -34,7 +34,7 @@ class Encode:
     """A request to encode a segment or a bundle with `Codec.encode_parts`, in a thread because it takes long."""
 
     header: Header
-    parts: tuple[bytes | Frame, ...]
+    parts: tuple[bytes | CompressedWal, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -184,7 +184,7 @@ class Dispatcher:
                 first = min(first, due_at)
         return first
 
-    def encode(self, item: QueuedObject, header: Header, parts: tuple[bytes | Frame, ...]) -> Send:
+    def encode(self, item: QueuedObject, header: Header, parts: tuple[bytes | CompressedWal, ...]) -> Send:
         """Return the request to encode the body of ``item``, and record it as in flight."""
         self._token += 1
         self.flying[self._token] = ("", item, False, 0.0)

@@ -47,7 +47,7 @@ class DamagedOnOneStore(Damaged, kind="Damaged"):
 
 
 @dataclass(slots=True)
-class Copies:
+class DocumentCopies:
     """What the stores hold under one key. A store that is in none of the fields is unknown."""
 
     decrypt: Decrypt
@@ -106,7 +106,7 @@ def create_document(
     may still be stored), Damaged if damaged copies occupy the key, and StoreReplacedError if the membership has
     changed.
     """
-    copies = Copies(decrypt)
+    copies = DocumentCopies(decrypt)
     yield from _read(stores, key, copies, lambda: len(copies.answered) >= QUORUM, GRACE_S)
     if len(copies.answered) < QUORUM:
         raise _too_few(len(copies.answered), stores)
@@ -135,7 +135,7 @@ def read_document(
     With ``hurried``, two stores must answer, and the third then gets only a short time. Such a read never returns a
     body that has lost the name. Raises Unavailable if the answers do not decide, and Damaged if no copy is intact.
     """
-    copies = Copies(decrypt)
+    copies = DocumentCopies(decrypt)
 
     def is_decided() -> bool:
         """Decide whether the answers so far make a wait for the others needless."""
@@ -187,14 +187,16 @@ def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: K
         yield from _check_voters(stores, complete, keyring)
     lone = sorted(key for key, count in listings.items() if count == 1) if len(complete) > QUORUM else []
     for key in lone:
-        copies = Copies(partial(open_object, purpose=_PURPOSE, key=key, keyring=keyring))
+        copies = DocumentCopies(partial(open_object, purpose=_PURPOSE, key=key, keyring=keyring))
         yield from _read(stores, key, copies, lambda: False, 0)
         if copies.damaged and not copies.bodies and len(copies.absent) >= QUORUM:
             del listings[key]
     return set(listings)
 
 
-def _read(stores: Sequence[str], key: str, copies: Copies, enough: Callable[[], bool], grace: float) -> Procedure[None]:
+def _read(
+    stores: Sequence[str], key: str, copies: DocumentCopies, enough: Callable[[], bool], grace: float
+) -> Procedure[None]:
     """Read ``key`` from these stores into ``copies``, until ``enough`` holds and ``grace`` more seconds have passed."""
 
     def add(answers: Answers) -> bool:
@@ -206,7 +208,7 @@ def _read(stores: Sequence[str], key: str, copies: Copies, enough: Callable[[], 
     add((yield FanOut(tuple(Read(store, key) for store in stores), add, grace)))
 
 
-def _create(stores: Sequence[str], key: str, sealed: bytes, copies: Copies, needed: int) -> Procedure[None]:
+def _create(stores: Sequence[str], key: str, sealed: bytes, copies: DocumentCopies, needed: int) -> Procedure[None]:
     """Create the document on these stores, read it where it exists already, and record the results in ``copies``.
 
     The procedure waits for ``needed`` successful creates, and then a short time for the other stores.
@@ -237,7 +239,7 @@ def _too_few(count: int, stores: Sequence[str]) -> Unavailable:
     return Unavailable(f"too few stores answer: {count} of {len(stores)}", hint=_HINT)
 
 
-def _damage(key: str, copies: Copies) -> Damaged:
+def _damage(key: str, copies: DocumentCopies) -> Damaged:
     """Return the error for a document without an intact copy: its master key is unknown, or the copies are damaged."""
     other_keys = [each.key_id for each in copies.damaged.values() if isinstance(each, UnknownMasterKey)]
     if len(other_keys) >= QUORUM:

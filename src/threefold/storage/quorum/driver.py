@@ -14,7 +14,7 @@ from functools import partial
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.storage.line.carrier import Need
+from threefold.storage.line.carrier import Urgency
 from threefold.storage.line.sharing import the_line
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
@@ -112,7 +112,7 @@ class Driver:
             case Delete(_, keys):
                 return await store.delete(keys)
 
-    async def create_in_turn(self, request: Create, need: Callable[[], Need]) -> Answer:
+    async def create_in_turn(self, request: Create, need: Callable[[], Urgency]) -> Answer:
         """Create a large object when the line has room for it, and at the rate that its ``need`` allows."""
         async with the_line().turn(self._stores[request.store], len(request.body), need):
             return await self.perform(request)

@@ -14,7 +14,7 @@ from math import inf
 from threefold.kernel.clock import Clock
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.storage.line.carrier import SMALL_BYTES, Need
+from threefold.storage.line.carrier import SMALL_BYTES, Urgency
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode, Encoded, Send
@@ -132,11 +132,11 @@ class LogWriter:
             len(request.body) > SMALL_BYTES and request.key.startswith(object_keys.WAL) and self.appender.line.is_narrow
         )
 
-    def _need_of_segments(self) -> Need:
+    def _need_of_segments(self) -> Urgency:
         """Return how urgent the segments in flight are now."""
         if self.appender.dispatcher.segments_overdue or not self.appender.line.is_narrow:
-            return Need.AWAITED
-        return Need.PAUSED if self.appender.is_catching_up else Need.BACKGROUND
+            return Urgency.AWAITED
+        return Urgency.PAUSED if self.appender.is_catching_up else Urgency.BACKGROUND
 
     def _on_answer(self, send: Send, answer: Answer | Encoded) -> None:
         """Take the answer to a single request, as `_on_answers` does for several."""

@@ -113,7 +113,7 @@ class LogObject:
 
 
 @dataclass(frozen=True, slots=True)
-class Frame:
+class CompressedWal:
     """WAL that `Codec.compress` has already compressed."""
 
     compressed: bytes
@@ -200,12 +200,12 @@ class Codec:
         sealed = AESGCM(self._payload_keys[mark].digest(head)).encrypt(_NONCE, frame, head)
         return head + self._tag_keys[mark].digest(head)[:_TAG_BYTES] + sealed
 
-    def encode_parts(self, header: Header, parts: Sequence[bytes | Frame]) -> bytes:
+    def encode_parts(self, header: Header, parts: Sequence[bytes | CompressedWal]) -> bytes:
         """Return the stored bytes of a segment or bundle whose payload is ``parts``.
 
-        A `Frame` is not compressed again.
+        A `CompressedWal` is not compressed again.
         """
-        frames = [part.compressed if isinstance(part, Frame) else self.compress(part) for part in parts]
+        frames = [part.compressed if isinstance(part, CompressedWal) else self.compress(part) for part in parts]
         version = _VERSION_FRAMES if len(frames) > 1 else _VERSION_ONE_FRAME
         return self._sealed(header, version, b"".join(frames))
 

@@ -9,7 +9,7 @@ from threefold.kernel.lsn import Lsn
 PERIODS: Final = "degraded/guard/"
 
 
-class Place(NamedTuple):
+class PeriodStart(NamedTuple):
     """The position in the WAL at which a guard's period began. ``system`` is PostgreSQL's system identifier."""
 
     system: int
@@ -22,10 +22,10 @@ def period_key(system: int, timeline: int, start: int, unique: str) -> str:
     return f"{PERIODS}{system:016x}-{timeline:08x}-{start:016x}-{unique}"
 
 
-def place_of(key: str) -> Place | None:
+def place_of(key: str) -> PeriodStart | None:
     """Return where a guard's period began, from its object key, or None for a key that is not a period's."""
     try:
         system, timeline, start = (int(each, 16) for each in key.removeprefix(PERIODS).split("-")[:3])
     except ValueError:
         return None
-    return Place(system, timeline, Lsn(start))
+    return PeriodStart(system, timeline, Lsn(start))

@@ -32,11 +32,11 @@ from threefold.storage.server import s3
 from threefold.storage.server.disk import Vanished
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import INLINE, LOCK_MODES, CatalogEntry
-from threefold.storage.server.http import Disconnected, HttpResponse, Request
+from threefold.storage.server.http import Disconnected, HttpResponse, IncomingRequest
 from threefold.storage.server.multipart import Multipart
 from threefold.storage.server.payload import Payload, named, receive, wire_bytes_max
 from threefold.storage.server.s3 import S3Error, bad_request, disk_full, slow_down
-from threefold.storage.server.sigv4 import SIGNED_CHUNKS, Credentials, SignatureError, Verifier
+from threefold.storage.server.sigv4 import SIGNED_CHUNKS, AccessKeyPair, SignatureError, Verifier
 
 FREE_FAILURES = 5
 HOLD_FIRST_S = 0.1
@@ -95,7 +95,7 @@ class App:
     """The S3 API, as the request handler of `HttpServer`."""
 
     def __init__(
-        self, engine: Engine, credentials: Mapping[str, Credentials], clock: Clock, options: AppOptions
+        self, engine: Engine, credentials: Mapping[str, AccessKeyPair], clock: Clock, options: AppOptions
     ) -> None:
         """Prepare to serve S3 requests from ``engine``, for clients that sign with one of ``credentials``."""
         self._engine = engine
@@ -107,7 +107,7 @@ class App:
         self._held = 0
         self._memory = 0
 
-    async def __call__(self, request: Request) -> HttpResponse:
+    async def __call__(self, request: IncomingRequest) -> HttpResponse:
         """Authenticate and execute one S3 request, and convert its errors to S3's error responses."""
         try:
             signed = self._verifier.verify(
@@ -130,7 +130,7 @@ class App:
             reply = _error(request, disk_full())
         return replace(reply, headers=(*reply.headers, (ROOM_HEADER, self._engine.room.encode())))
 
-    def handle_nowait(self, request: Request, answer: Callable[[HttpResponse], None]) -> bool:
+    def handle_nowait(self, request: IncomingRequest, answer: Callable[[HttpResponse], None]) -> bool:
         """Verify and journal a small create without a task, and return whether the request was taken.
 
         This is the fast path, for which every commit waits. If it returns True, ``answer`` is called when the object is
@@ -164,7 +164,7 @@ class App:
 
         return self._engine.create_nowait(bucket, key, body, sha256.digest(), on_durable)
 
-    async def _reject_signature(self, request: Request, error: SignatureError) -> HttpResponse:
+    async def _reject_signature(self, request: IncomingRequest, error: SignatureError) -> HttpResponse:
         """Return the error response for a bad signature, after a delay if the client's address has failed often."""
         delay = self._throttle.failed(request.address, self._clock.monotonic())
         if delay and self._held >= HELD_MAX:
@@ -177,7 +177,7 @@ class App:
                 self._held -= 1
         return _error(request, S3Error(403, error.code, error.message, error.details))
 
-    async def _route(self, request: Request, signed: str) -> HttpResponse:
+    async def _route(self, request: IncomingRequest, signed: str) -> HttpResponse:
         """Pass an authenticated request to its S3 operation. ``signed`` is its ``x-amz-content-sha256``."""
         bucket, key = s3.split_path(request.path)
         query = s3.parse_query(request.query)
@@ -201,7 +201,9 @@ class App:
             return await self._retention(request, signed, bucket, key)
         return await self._route_upload(request, signed, bucket, key, query)
 
-    async def _route_bucket(self, request: Request, signed: str, bucket: str, query: dict[str, str]) -> HttpResponse:
+    async def _route_bucket(
+        self, request: IncomingRequest, signed: str, bucket: str, query: dict[str, str]
+    ) -> HttpResponse:
         """Execute a request to a bucket: list its objects, delete many of them, check that it exists, or create it."""
         method = request.method
         if method == "GET" and query.get("list-type") == "2":
@@ -220,7 +222,7 @@ class App:
         raise _not_supported()
 
     async def _route_upload(
-        self, request: Request, signed: str, bucket: str, key: str, query: dict[str, str]
+        self, request: IncomingRequest, signed: str, bucket: str, key: str, query: dict[str, str]
     ) -> HttpResponse:
         """Execute a request of a multipart upload: begin it, add a part, complete it, or abort it."""
         method = request.method
@@ -251,7 +253,7 @@ class App:
             return HttpResponse(204)
         raise _not_supported()
 
-    async def _get(self, request: Request, bucket: str, key: str) -> HttpResponse:
+    async def _get(self, request: IncomingRequest, bucket: str, key: str) -> HttpResponse:
         """Answer a GET or HEAD request for an object, and start again if the object is replaced during the read."""
         while True:
             entry = await self._engine.find(bucket, key)
@@ -262,7 +264,7 @@ class App:
                 if await self._engine.find(bucket, key) is entry:
                     raise
 
-    async def _get_entry(self, request: Request, entry: CatalogEntry) -> HttpResponse:
+    async def _get_entry(self, request: IncomingRequest, entry: CatalogEntry) -> HttpResponse:
         """Build the response to a GET or HEAD for the object ``entry``, with the request's conditions and range."""
         etag = f'"{entry.etag}"'
         if (match := request.headers.get("if-match")) is not None and match.strip('"') not in {"*", entry.etag}:
@@ -288,7 +290,7 @@ class App:
         first = await anext(blocks, b"")  # verified before the status is sent
         return HttpResponse(status, tuple(headers), _joined(first, blocks), length=end - start)
 
-    async def _retention(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
+    async def _retention(self, request: IncomingRequest, signed: str, bucket: str, key: str) -> HttpResponse:
         """Return an object's retention lock (GetObjectRetention), or set or extend it (PutObjectRetention)."""
         if request.method == "GET":
             entry = await self._engine.find(bucket, key)
@@ -301,7 +303,7 @@ class App:
         await self._engine.extend_lock(bucket, key, lock)
         return HttpResponse(200)
 
-    async def _put(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
+    async def _put(self, request: IncomingRequest, signed: str, bucket: str, key: str) -> HttpResponse:
         """Receive and verify the body of PutObject, and store it durably: in the journal if small, else in a file."""
         headers = request.headers
         if "x-amz-copy-source" in headers:
@@ -378,12 +380,12 @@ class App:
         deleted = () if quiet else (key for key in keys if key not in failed)
         return HttpResponse(200, (_XML,), s3.deleted_xml(deleted, errors))
 
-    def _payload(self, request: Request, signed: str) -> Payload:
+    def _payload(self, request: IncomingRequest, signed: str) -> Payload:
         """Create the object that decodes the request's body and verifies its signature and checksums."""
         signer = self._verifier.chunk_signer(request.headers) if signed in SIGNED_CHUNKS else None
         return Payload(signed, request.headers, secure=request.secure, signer=signer)
 
-    async def _document(self, request: Request, signed: str, *, checked: bool = True) -> bytes:
+    async def _document(self, request: IncomingRequest, signed: str, *, checked: bool = True) -> bytes:
         """Read and verify a small request body, such as an XML document.
 
         ``checked`` says whether the checksums in the headers belong to this body.
@@ -426,14 +428,14 @@ def _incomplete() -> S3Error:
     return bad_request("the length of the body differs from the one in the headers", "IncompleteBody")
 
 
-def _error(request: Request, error: S3Error) -> HttpResponse:
+def _error(request: IncomingRequest, error: S3Error) -> HttpResponse:
     """Build the HTTP response for an S3 error. It has an XML body unless the request is a HEAD."""
     if request.method == "HEAD":
         return HttpResponse(error.status)
     return HttpResponse(error.status, (_XML,), s3.error_xml(error, request.path))
 
 
-def _object_size(request: Request) -> int:
+def _object_size(request: IncomingRequest) -> int:
     """Return the object's size from the headers, without the framing of `aws-chunked`. Raises S3Error without one."""
     decoded = request.headers.get("x-amz-decoded-content-length")
     size = request.length if decoded is None else int(decoded) if decoded.isdecimal() else None
@@ -442,7 +444,7 @@ def _object_size(request: Request) -> int:
     return size
 
 
-async def _read(request: Request, size: int) -> bytes:
+async def _read(request: IncomingRequest, size: int) -> bytes:
     """Read the whole body of a request into memory. Raises S3Error if it is too long for an object of ``size``."""
     if request.length is not None and request.length <= wire_bytes_max(size):
         return await request.read()

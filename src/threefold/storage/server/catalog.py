@@ -20,7 +20,7 @@ _SLACK = 10_000
 
 
 @dataclass(frozen=True, slots=True)
-class Listing:
+class BucketPage:
     """One page of a bucket's objects and common prefixes.
 
     ``last`` is the key or prefix of the page that sorts last. ``more`` is true if others follow it.
@@ -32,7 +32,7 @@ class Listing:
     more: bool
 
 
-class Bucket:
+class BucketIndex:
     """The objects of one bucket."""
 
     def __init__(self, place: JournalPosition) -> None:
@@ -69,7 +69,7 @@ class Bucket:
                 yield key
             before = key
 
-    def list(self, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
+    def list(self, *, prefix: str, after: str, delimiter: str, limit: int) -> BucketPage:
         """List keys with ``prefix`` that sort after ``after``. Keys that share ``prefix…delimiter`` are grouped."""
         objects: list[tuple[str, CatalogEntry]] = []
         prefixes: list[str] = []
@@ -78,7 +78,7 @@ class Bucket:
         while True:
             for key in self._keys_from(start):
                 if not key.startswith(prefix):
-                    return Listing(tuple(objects), tuple(prefixes), last, more=False)
+                    return BucketPage(tuple(objects), tuple(prefixes), last, more=False)
                 if key <= after:
                     continue
                 cut = key.find(delimiter, len(prefix)) if delimiter else -1
@@ -87,7 +87,7 @@ class Bucket:
                     start = _past(group)
                     break
                 if len(objects) + len(prefixes) >= limit:
-                    return Listing(tuple(objects), tuple(prefixes), last, more=True)
+                    return BucketPage(tuple(objects), tuple(prefixes), last, more=True)
                 if group:
                     prefixes.append(group)
                     last = group
@@ -96,7 +96,7 @@ class Bucket:
                 objects.append((key, self.objects[key]))
                 last = key
             else:
-                return Listing(tuple(objects), tuple(prefixes), last, more=False)
+                return BucketPage(tuple(objects), tuple(prefixes), last, more=False)
 
 
 def _past(prefix: str) -> str:
@@ -104,11 +104,11 @@ def _past(prefix: str) -> str:
     return prefix[:-1] + chr(ord(prefix[-1]) + 1)
 
 
-class Catalog:
+class ObjectIndex:
     """All buckets, and the number of journal bytes that live records use."""
 
     def __init__(self) -> None:
-        self.buckets: dict[str, Bucket] = {}
+        self.buckets: dict[str, BucketIndex] = {}
         self.live_bytes = 0
         self.object_bytes = 0  # the sizes of all objects, small and large
         self.newest_delete_batch = 0  # "not found" is returned only when this batch of the journal is durable
@@ -118,7 +118,7 @@ class Catalog:
         """Add a bucket whose journal record is at ``place``. For an existing bucket, only update that position."""
         bucket = self.buckets.get(name)
         if bucket is None:
-            self.buckets[name] = Bucket(place)
+            self.buckets[name] = BucketIndex(place)
         else:
             self.live_bytes -= bucket.place.record_bytes
             bucket.place = place

@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 
 from threefold.kernel.report import log_event
-from threefold.storage.server.catalog import Catalog
+from threefold.storage.server.catalog import ObjectIndex
 from threefold.storage.server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
 from threefold.storage.server.journal import Journal
 from threefold.storage.server.journal_file import JournalFile
@@ -30,12 +30,12 @@ _FILES_KEPT = 4
 _MAX_REWRITTEN_PER_FREED = 16
 
 
-def is_due(journal: Journal, catalog: Catalog, *, file_bytes: int) -> bool:
+def is_due(journal: Journal, catalog: ObjectIndex, *, file_bytes: int) -> bool:
     """Decide whether to compact: more than half of the journal is dead, and at least one file can be freed."""
     return len(journal.files) > 1 and journal.bytes_used > 2 * catalog.live_bytes + _FILES_KEPT * file_bytes
 
 
-def is_worth_a_pass(journal: Journal, catalog: Catalog, *, file_bytes: int, disk_free: int) -> bool:
+def is_worth_a_pass(journal: Journal, catalog: ObjectIndex, *, file_bytes: int, disk_free: int) -> bool:
     """Decide whether a nearly full disk gets room back if all journal files are compacted, although none is due.
 
     The copies must not use up the last journal file that the disk can hold, because deletes need it.
@@ -45,7 +45,7 @@ def is_worth_a_pass(journal: Journal, catalog: Catalog, *, file_bytes: int, disk
     return copies_fit and dead_bytes > file_bytes + catalog.live_bytes // _MAX_REWRITTEN_PER_FREED
 
 
-async def compact_oldest(journal: Journal, catalog: Catalog) -> None:
+async def compact_oldest(journal: Journal, catalog: ObjectIndex) -> None:
     """Copy the live records of the oldest journal file to the end of the journal, and then remove that file.
 
     Raises NoNextFile, or the error that stopped the journal. In both cases the data stays intact.
@@ -83,7 +83,7 @@ def _names(file: JournalFile) -> list[tuple[str, str]] | None:
     return names
 
 
-def _names_from_catalog(catalog: Catalog, number: int) -> list[tuple[str, str]]:
+def _names_from_catalog(catalog: ObjectIndex, number: int) -> list[tuple[str, str]]:
     """Return the bucket and the key of each live object in the journal file ``number``, by searching the catalog.
 
     This replaces `_names` for a damaged file. Every bucket is included, with an empty key.
@@ -94,7 +94,7 @@ def _names_from_catalog(catalog: Catalog, number: int) -> list[tuple[str, str]]:
     return names
 
 
-def _move(journal: Journal, catalog: Catalog, file: JournalFile, bucket: str, key: str) -> int:
+def _move(journal: Journal, catalog: ObjectIndex, file: JournalFile, bucket: str, key: str) -> int:
     """Copy the record of an object to the end of the journal, if its live version is in ``file``.
 
     An empty ``key`` means the bucket itself. Returns the number of bytes written.

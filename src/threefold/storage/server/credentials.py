@@ -15,7 +15,7 @@ from pathlib import Path
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.parsing.text_file import plain_blanks, read_text, stripped
-from threefold.storage.server.sigv4 import Credentials
+from threefold.storage.server.sigv4 import AccessKeyPair
 
 ENV_KEY = "THREEFOLD_STORAGE_ACCESS_KEY_ID"
 ENV_SECRET = "THREEFOLD_STORAGE_SECRET_ACCESS_KEY"  # noqa: S105 - a variable's name
@@ -24,7 +24,7 @@ POLL_S = 1.0
 _SECRET_CHARS_MIN = 16
 
 
-def from_file(path: Path) -> dict[str, Credentials]:
+def from_file(path: Path) -> dict[str, AccessKeyPair]:
     """Read a credentials file. Raises BadInput if it is invalid, and Refused if other users can read it."""
     try:
         mode = path.stat().st_mode
@@ -33,7 +33,7 @@ def from_file(path: Path) -> dict[str, Credentials]:
     lines = plain_blanks(read_text(path)).splitlines()
     if stat.S_IMODE(mode) & 0o077:
         raise Refused(f"other users can read the credentials file {path}", hint=f"chmod 600 {path}")
-    found: dict[str, Credentials] = {}
+    found: dict[str, AccessKeyPair] = {}
     for number, line in enumerate(lines, 1):
         words = line.split()
         if not words or words[0].startswith("#"):
@@ -51,7 +51,7 @@ def from_file(path: Path) -> dict[str, Credentials]:
     return found
 
 
-def from_environment(environment: Mapping[str, str]) -> dict[str, Credentials]:
+def from_environment(environment: Mapping[str, str]) -> dict[str, AccessKeyPair]:
     """Read the server's one access key from environment variables. Raises BadInput if it is missing or invalid."""
     key, secret = environment.get(ENV_KEY, "").strip(), environment.get(ENV_SECRET, "").strip()
     if all(name in environment for name in ENV_FILES):
@@ -64,7 +64,7 @@ def from_environment(environment: Mapping[str, str]) -> dict[str, Credentials]:
 class AcceptedKeys:
     """The access keys that a running server accepts."""
 
-    def __init__(self, read: Callable[[], dict[str, Credentials]], clock: Clock) -> None:
+    def __init__(self, read: Callable[[], dict[str, AccessKeyPair]], clock: Clock) -> None:
         """Read the keys for the first time. Raises the error of ``read``."""
         self.by_id = read()
         self._read = read
@@ -75,7 +75,7 @@ class AcceptedKeys:
 
         A file may be half written. So a key counts when two readings agree, and only a restart removes one.
         """
-        before: dict[str, Credentials] = {}
+        before: dict[str, AccessKeyPair] = {}
         while True:
             await self._clock.sleep(POLL_S)
             with suppress(ThreefoldError):
@@ -85,11 +85,11 @@ class AcceptedKeys:
                 before = present
 
 
-def _checked(key: str, secret: str) -> Credentials:
+def _checked(key: str, secret: str) -> AccessKeyPair:
     """Return the credentials of an access key. Raises BadInput if its id has a slash or its secret is too short."""
     if "/" in key or len(secret) < _SECRET_CHARS_MIN:
         raise BadInput(
             f"invalid key {key}",
             hint=f"use no / in the access key id, and at least {_SECRET_CHARS_MIN} random characters in the secret",
         )
-    return Credentials(key, secret)
+    return AccessKeyPair(key, secret)

@@ -33,7 +33,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.storage.room import Room
 from threefold.storage.server.blobs import Blobs, BlobWriter
-from threefold.storage.server.catalog import Bucket, Catalog, Listing
+from threefold.storage.server.catalog import BucketIndex, BucketPage, ObjectIndex
 from threefold.storage.server.compaction import compact_oldest, is_due, is_worth_a_pass
 from threefold.storage.server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, inodes_of, make_folder
 from threefold.storage.server.entries import (
@@ -124,7 +124,7 @@ class Engine:
                     bucket=bucket,
                     key=key,
                 )
-            self._catalog: Catalog = replayed.catalog
+            self._catalog: ObjectIndex = replayed.catalog
             self.blobs = Blobs.open(data_dir)
             self.blobs.delete_unreferenced(entry.file_id for entry in self._entries())
             self._measure()
@@ -163,7 +163,7 @@ class Engine:
         await self.journal.durable(self.journal.newest_batch)
         return list(self._catalog.buckets)
 
-    def bucket(self, name: str) -> Bucket:
+    def bucket(self, name: str) -> BucketIndex:
         """Return the bucket ``name``, or raise S3Error if it does not exist.
 
         A bucket is not created on use, so that an emptied disk is noticed.
@@ -207,7 +207,7 @@ class Engine:
         """Yield the verified bytes [start, end) of a large object, from its file. Raises Damaged for a bad block."""
         return self.blobs.read(entry, start, end)
 
-    async def list(self, bucket: str, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
+    async def list(self, bucket: str, *, prefix: str, after: str, delimiter: str, limit: int) -> BucketPage:
         """Return a page of a bucket's keys, once all changes that the page reflects are durable."""
         listing = self.bucket(bucket).list(prefix=prefix, after=after, delimiter=delimiter, limit=limit)
         await self.journal.durable(self.journal.newest_batch)

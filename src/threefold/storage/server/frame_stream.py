@@ -21,8 +21,8 @@ from threefold.kernel.protocols import frames
 from threefold.kernel.report import log_event
 from threefold.storage.server import s3
 from threefold.storage.server.engine import Engine
-from threefold.storage.server.http import Request
-from threefold.storage.server.sigv4 import Credentials, SignatureError, Verifier
+from threefold.storage.server.http import IncomingRequest
+from threefold.storage.server.sigv4 import AccessKeyPair, SignatureError, Verifier
 
 _HEAD_BYTES: Final = frames.HEAD.size
 _NONCE_BYTES: Final = 16
@@ -35,7 +35,7 @@ class FrameStreams:
     """Opens streams for authenticated requests."""
 
     def __init__(
-        self, engine: Engine, credentials: Mapping[str, Credentials], clock: Clock, object_bytes_max: int
+        self, engine: Engine, credentials: Mapping[str, AccessKeyPair], clock: Clock, object_bytes_max: int
     ) -> None:
         """Prepare to accept frame streams, whose objects must fit ``object_bytes_max`` and be stored inline."""
         self._engine = engine
@@ -43,7 +43,7 @@ class FrameStreams:
         self._clock = clock
         self._body_bytes_max = min(engine.options.inline_bytes_max, object_bytes_max)
 
-    def upgrade(self, request: Request, transport: asyncio.Transport) -> FrameStream | None:
+    def upgrade(self, request: IncomingRequest, transport: asyncio.Transport) -> FrameReceiver | None:
         """Switch a connection to a frame stream, if ``request`` is an authenticated upgrade for an existing bucket.
 
         Returns None otherwise. Nothing was done then, and the normal handler rejects the request.
@@ -64,10 +64,10 @@ class FrameStreams:
             f"{frames.NONCE_HEADER}: {nonce}\r\n\r\n".encode()
         )
         session = frames.session_key(self._verifier.signing_key(request.headers), bucket, nonce)
-        return FrameStream(self._engine, transport, bucket, session, self._body_bytes_max)
+        return FrameReceiver(self._engine, transport, bucket, session, self._body_bytes_max)
 
 
-class FrameStream:
+class FrameReceiver:
     """The server's side of one connection on which a client creates small objects in one bucket with frames."""
 
     def __init__(

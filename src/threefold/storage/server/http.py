@@ -60,22 +60,22 @@ class HttpResponse:
     length: int | None = None
 
 
-class Sender(Protocol):
+class ReplySender(Protocol):
     """The connection of a request."""
 
     address: str
     secure: bool
 
-    async def wait_for_more(self, request: Request) -> None:
+    async def wait_for_more(self, request: IncomingRequest) -> None:
         """Wait until more of the body has arrived. Raises Disconnected."""
         ...
 
 
 @dataclass(slots=True, eq=False)
-class Request:
+class IncomingRequest:
     """A request whose body may still be arriving. Header names are lower-case, values Latin-1."""
 
-    connection: Sender
+    connection: ReplySender
     method: str = ""
     path: str = ""
     query: str = ""
@@ -124,10 +124,10 @@ class Request:
         return b"".join([piece async for piece in self.chunks()])
 
 
-Handler = Callable[[Request], Awaitable[HttpResponse]]
+Handler = Callable[[IncomingRequest], Awaitable[HttpResponse]]
 # Called for a request that has arrived completely. If it returns True, it calls the second argument with the reply, at
 # once or later. If it returns False, it has done nothing, and `Handler` is called.
-NowaitHandler = Callable[[Request, Callable[[HttpResponse], None]], bool]
+NowaitHandler = Callable[[IncomingRequest, Callable[[HttpResponse], None]], bool]
 
 
 class Upgraded(Protocol):
@@ -141,7 +141,7 @@ class Upgraded(Protocol):
 
 
 # Called for a request with an Upgrade header. If it returns None, it has done nothing, and `Handler` is called.
-UpgradeHandler = Callable[[Request, asyncio.Transport], Upgraded | None]
+UpgradeHandler = Callable[[IncomingRequest, asyncio.Transport], Upgraded | None]
 
 
 def header_name(raw: bytes) -> str:
@@ -191,7 +191,7 @@ class HttpServer:
         self.handler = handler
         self.handle_nowait = handle_nowait
         self.clock = clock
-        self.connections: set[Connection] = set()
+        self.connections: set[HttpConnection] = set()
         self._date = (0, "")
         self.closing = False
         self.requests = 0
@@ -242,7 +242,7 @@ class HttpServer:
             connection.abort()
 
 
-class Connection(asyncio.Protocol):
+class HttpConnection(asyncio.Protocol):
     """The connection of one HTTP client. It parses the requests, runs their handlers in order, and responds."""
 
     def __init__(self, server: HttpServer, *, secure: bool) -> None:
@@ -254,9 +254,9 @@ class Connection(asyncio.Protocol):
         self._parser: Any = httptools.HttpRequestParser(self)
         self._transport: asyncio.Transport | None = None
         self._url = b""
-        self._arriving: Request | None = None  # the request whose head or body is being parsed
-        self._waiting: deque[Request] = deque()  # pipelined requests whose handlers have not started
-        self._serving: Request | None = None
+        self._arriving: IncomingRequest | None = None  # the request whose head or body is being parsed
+        self._waiting: deque[IncomingRequest] = deque()  # pipelined requests whose handlers have not started
+        self._serving: IncomingRequest | None = None
         self._new = False  # the handler of `_serving` has not started
         self._task: asyncio.Task[None] | None = None
         self._wake: asyncio.Future[None] | None = None
@@ -332,7 +332,7 @@ class Connection(asyncio.Protocol):
 
     def on_message_begin(self) -> None:
         """Begin a new request, whose first bytes the parser has found."""
-        self._arriving = Request(self)
+        self._arriving = IncomingRequest(self)
         self._url = b""
         self._in_head = True
 
@@ -398,7 +398,7 @@ class Connection(asyncio.Protocol):
 
     # called by requests
 
-    async def wait_for_more(self, request: Request) -> None:
+    async def wait_for_more(self, request: IncomingRequest) -> None:
         """Wait until more of the body has arrived. Raises Disconnected."""
         if self._transport is None:
             raise Disconnected
@@ -441,7 +441,7 @@ class Connection(asyncio.Protocol):
             return
         self._task = self._loop.create_task(self._answer(request))
 
-    def _write_nowait(self, request: Request, reply: HttpResponse) -> None:
+    def _write_nowait(self, request: IncomingRequest, reply: HttpResponse) -> None:
         """Send the response of the fast handler, which has its body in memory, and go on to the next request."""
         if self._transport is None:
             return
@@ -456,7 +456,7 @@ class Connection(asyncio.Protocol):
             log_event("an answer broke off", level="error", exc_info=True)
             self.abort()
 
-    async def _answer(self, request: Request) -> None:
+    async def _answer(self, request: IncomingRequest) -> None:
         """Run the handler for a request and send its response, or the status 500 if the handler raises an error."""
         try:
             try:
@@ -474,7 +474,7 @@ class Connection(asyncio.Protocol):
             log_event("an answer broke off", level="error", exc_info=True)
             self.abort()
 
-    async def _write(self, request: Request, reply: HttpResponse) -> None:
+    async def _write(self, request: IncomingRequest, reply: HttpResponse) -> None:
         """Send a response, which may be streamed, as fast as the client reads. Then go on to the next request."""
         transport = self._transport
         if transport is None:
@@ -500,7 +500,7 @@ class Connection(asyncio.Protocol):
             raise Disconnected
         self._finished(request, close=last)
 
-    def _finished(self, request: Request, *, close: bool) -> None:
+    def _finished(self, request: IncomingRequest, *, close: bool) -> None:
         """Go on after a response: discard an unread body, close the connection, or take the next request."""
         self._serving = None
         self._since = self._server.clock.monotonic()

@@ -22,7 +22,7 @@ from threefold.storage.server.blobs import BlobWriter
 from threefold.storage.server.disk import make_folder
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import BLOCK_BYTES, CatalogEntry
-from threefold.storage.server.http import Request
+from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.payload import Payload, receive
 from threefold.storage.server.s3 import Precondition, S3Error, bad_request, slow_down
 
@@ -37,7 +37,7 @@ def no_such_upload() -> S3Error:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class UploadedPart:
     """One received part of a multipart upload, in a file of its own."""
 
     path: Path
@@ -57,7 +57,7 @@ class MultipartUpload:
     attributes: bytes
     lock: tuple[str, int]
     used: float
-    parts: dict[int, Part] = field(default_factory=dict)
+    parts: dict[int, UploadedPart] = field(default_factory=dict)
 
 
 class MultipartUploads:
@@ -100,7 +100,7 @@ class MultipartUploads:
             raise bad_request(f"invalid part number: use 1 to {PARTS_MAX}")
         return upload.folder / f"{number}-{os.urandom(8).hex()}"
 
-    def add(self, upload: MultipartUpload, number: int, part: Part) -> Part | None:
+    def add(self, upload: MultipartUpload, number: int, part: UploadedPart) -> UploadedPart | None:
         """Add a part and return the part that it replaces. Raises S3Error if the upload has ended in the meantime."""
         if self._uploads.get(upload.upload_id) is not upload:
             raise no_such_upload()
@@ -108,7 +108,7 @@ class MultipartUploads:
         upload.parts[number] = part
         return before
 
-    def take(self, upload: MultipartUpload, named: list[tuple[int, str]]) -> list[Part]:
+    def take(self, upload: MultipartUpload, named: list[tuple[int, str]]) -> list[UploadedPart]:
         """End an upload, and return its ``named`` parts, given by number and ETag, so that the caller can join them.
 
         Raises S3Error, and keeps the upload, if a part is missing or the numbers are not ascending.
@@ -158,7 +158,9 @@ class Multipart:
             await self._remove(self._uploads.end(expired))
         return self._uploads.begin(bucket, key, attributes=attributes, lock=lock, now=now).upload_id
 
-    async def add(self, bucket: str, key: str, upload_id: str, number: int, request: Request, payload: Payload) -> str:
+    async def add(
+        self, bucket: str, key: str, upload_id: str, number: int, request: IncomingRequest, payload: Payload
+    ) -> str:
         """Receive a part and return its ETag."""
         upload = self._uploads.find(bucket, key, upload_id, self._clock.monotonic())
         path = self._uploads.part_path(upload, number)
@@ -172,7 +174,7 @@ class Multipart:
                     bytes_max=self._object_bytes_max,
                 )
             sha256 = payload.finish()
-            part = Part(path, size, sha256.hex(), payload.checksums)
+            part = UploadedPart(path, size, sha256.hex(), payload.checksums)
             before = self._uploads.add(upload, number, part)
         except BaseException:
             path.unlink(missing_ok=True)
@@ -223,7 +225,7 @@ class Multipart:
         await asyncio.to_thread(shutil.rmtree, folder, ignore_errors=True)
 
 
-def _join(parts: list[Part], writer: BlobWriter, expected: Mapping[str, str]) -> bytes:
+def _join(parts: list[UploadedPart], writer: BlobWriter, expected: Mapping[str, str]) -> bytes:
     """Copy the parts of an upload into ``writer``, and return the SHA-256 of the whole object.
 
     Raises S3Error if one of the ``expected`` checksums does not match.

@@ -22,7 +22,7 @@ import google_crc32c
 from threefold.storage.server.aws_chunked import Chunks, ChunkSigner
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import BLOCK_BYTES
-from threefold.storage.server.http import Request
+from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.s3 import S3Error, bad_request
 from threefold.storage.server.sigv4 import SIGNED_CHUNKS, UNSIGNED, UNSIGNED_TRAILER
 
@@ -172,7 +172,13 @@ def wire_bytes_max(size: int) -> int:
 
 
 async def receive(
-    request: Request, payload: Payload, write: Callable[[bytes], None], engine: Engine, *, bytes_max: int, key: str = ""
+    request: IncomingRequest,
+    payload: Payload,
+    write: Callable[[bytes], None],
+    engine: Engine,
+    *,
+    bytes_max: int,
+    key: str = "",
 ) -> int:
     """Stream a request's body through ``payload`` into ``write``, and return the size of the decoded object.
 

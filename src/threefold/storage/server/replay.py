@@ -19,7 +19,7 @@ from pathlib import Path
 
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged
-from threefold.storage.server.catalog import Catalog
+from threefold.storage.server.catalog import ObjectIndex
 from threefold.storage.server.disk import write_all
 from threefold.storage.server.entries import JournalPosition, decode_delete, decode_lock, decode_put
 from threefold.storage.server.journal import JournalState
@@ -46,7 +46,7 @@ _HINT = (
 class Replayed:
     """What the replay of the journal has found: the catalog, where the journal continues, and the damaged objects."""
 
-    catalog: Catalog
+    catalog: ObjectIndex
     state: JournalState
     damaged: list[tuple[str, str]]  # bucket and key of objects whose bytes are lost
 
@@ -93,7 +93,7 @@ def _replay(files: dict[int, JournalFile]) -> Replayed:
     This also writes the last batch again, and zeroes a torn tail. Raises Damaged if acknowledged records or a file are
     missing.
     """
-    catalog = Catalog()
+    catalog = ObjectIndex()
     damaged: dict[tuple[str, str], None] = {}
     first = max(file.header.first for file in files.values())
     newest = 0
@@ -149,7 +149,7 @@ def _settle_end(file: JournalFile, data: bytes, result: Scan) -> None:
     os.fdatasync(file.fd)
 
 
-def _apply(catalog: Catalog, number: int, record: ScannedRecord, damaged: dict[tuple[str, str], None]) -> None:
+def _apply(catalog: ObjectIndex, number: int, record: ScannedRecord, damaged: dict[tuple[str, str], None]) -> None:
     """Apply one record of the journal file ``number`` to the catalog, and update the set of ``damaged`` objects."""
     place = JournalPosition(
         file=number,
@@ -182,7 +182,7 @@ def _apply(catalog: Catalog, number: int, record: ScannedRecord, damaged: dict[t
             entry_there.extend_lock(mode, until_ms)
 
 
-def _expect_bucket(catalog: Catalog, bucket: str) -> None:
+def _expect_bucket(catalog: ObjectIndex, bucket: str) -> None:
     """Create the bucket if needed: compaction may have moved the bucket's record behind those of its objects."""
     if bucket not in catalog.buckets:
         catalog.make_bucket(bucket, JournalPosition(0, 0, 0, 0, 0, 0, 0))

@@ -35,7 +35,7 @@ from threefold.storage.server.app import App, AppOptions
 from threefold.storage.server.disk import free_bytes
 from threefold.storage.server.engine import Engine, EngineOptions
 from threefold.storage.server.frame_stream import FrameStreams
-from threefold.storage.server.http import HEAD_TIMEOUT_S, Connection, HttpServer
+from threefold.storage.server.http import HEAD_TIMEOUT_S, HttpConnection, HttpServer
 
 FREE = Metric("threefold_storage_free_bytes", "Free space on the disk of the data folder.")
 SIZE = Metric("threefold_storage_size_bytes", "Size of the disk of the data folder.")
@@ -179,7 +179,7 @@ async def _serve(
     try:
         try:
             listener = await loop.create_server(
-                lambda: Connection(server, secure=tls is not None),
+                lambda: HttpConnection(server, secure=tls is not None),
                 config.host,
                 config.port,
                 ssl=tls.context if tls else None,

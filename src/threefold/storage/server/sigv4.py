@@ -41,7 +41,7 @@ class SignatureError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Credentials:
+class AccessKeyPair:
     """One access key; ``repr`` never shows the secret."""
 
     access_key_id: str
@@ -92,7 +92,7 @@ class _Authorization:
 class Verifier:
     """Verifies the signatures of requests with the configured access keys."""
 
-    def __init__(self, credentials: Mapping[str, Credentials]) -> None:
+    def __init__(self, credentials: Mapping[str, AccessKeyPair]) -> None:
         """Accept signatures of the access keys in ``credentials``, which has each key under its id and can change."""
         self._credentials = credentials
         self._keys: dict[tuple[str, str], bytes] = {}

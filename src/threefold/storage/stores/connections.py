@@ -30,7 +30,7 @@ _QUICK_WAIT_S: Final = 0.1  # the fixed time limits allow for a lookup of this l
 
 
 @dataclass(slots=True)
-class Connection:
+class ObservedConnection:
     """One connection to a store, and when it has last made each kind of progress."""
 
     inode: int
@@ -91,12 +91,12 @@ class Connection:
         return min(self.info.rcv_rtt / 1e6, arriving_s)
 
 
-class Connections:
+class ConnectionObserver:
     """The connections of this process to the ports that `observe` has named."""
 
     def __init__(self) -> None:
         self._ports: set[int] = set()
-        self._open: dict[int, Connection] = {}
+        self._open: dict[int, ObservedConnection] = {}
         self._looked_at = -inf
         self._delay_s = 0.0
         self._delay_valid_until = -inf
@@ -147,7 +147,7 @@ class Connections:
         waited_s = max((took_s for took_s, until in self._waited if until > kernel_time()), default=0.0)
         return max(waiting_s if waiting_s > _QUICK_WAIT_S else 0.0, waited_s)
 
-    def to(self, ports: Collection[int]) -> list[Connection]:
+    def to(self, ports: Collection[int]) -> list[ObservedConnection]:
         """Return the open connections to these ports."""
         self._look()
         return [each for each in self._open.values() if each.peer[1] in ports]
@@ -185,7 +185,7 @@ class Connections:
         """Return whether this process is connecting, and has measured no round trip to any store yet."""
         return self.has_packets_under_way() and not self._has_connected
 
-    def are_held_up(self, connections: Collection[Connection]) -> bool:
+    def are_held_up(self, connections: Collection[ObservedConnection]) -> bool:
         """Return whether one of ``connections`` seems to wait for TCP to repeat a packet that a full line has lost.
 
         TCP doubles its pause after each loss, so one of many connections can stand still for many seconds. The others
@@ -218,7 +218,7 @@ class Connections:
         self._looked_at = kernel_time()
         self._measure_delay(now)
 
-    def _updated(self, inode: int, peer: tuple[str, int], info: TcpInfo, now: float) -> Connection:
+    def _updated(self, inode: int, peer: tuple[str, int], info: TcpInfo, now: float) -> ObservedConnection:
         """Return the record of a connection with the kernel's new figures."""
         is_established = info.bytes_acked > 0  # the handshake counts as a byte
         self._has_connected = self._has_connected or is_established
@@ -228,7 +228,7 @@ class Connections:
             return known
         self._received += info.bytes_received
         quiet_s = min(info.last_ack_recv, info.last_data_recv) / 1e3 if is_established else inf
-        return Connection(inode, peer, info, now - quiet_s)
+        return ObservedConnection(inode, peer, info, now - quiet_s)
 
     def _measure_delay(self, now: float) -> None:
         """Keep the longest recent round-trip time, also if its connection has been closed since."""
@@ -258,8 +258,8 @@ def kernel_time() -> float:
 
 
 def seconds_since(moment: float) -> float:
-    """Return how long ago one of the times of a `Connection` was."""
+    """Return how long ago one of the times of a `ObservedConnection` was."""
     return kernel_time() - moment
 
 
-CONNECTIONS: Final = Connections()
+CONNECTIONS: Final = ConnectionObserver()

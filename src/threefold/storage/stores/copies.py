@@ -18,7 +18,7 @@ from math import inf
 from typing import Final
 
 from threefold.kernel.majority import QUORUM
-from threefold.storage.line.carrier import SMALL_BYTES, Need, Transfer
+from threefold.storage.line.carrier import SMALL_BYTES, Transfer, Urgency
 from threefold.storage.line.sharing import loop_time, the_line
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -102,7 +102,7 @@ class OrderedCopies:
         need = partial(self._need_of, store) if self._awaited else None
         async with the_line().turn(store, self.size, need) as transfer:
             self._transfers[store.name] = transfer
-            may_exist = transfer.need() is Need.BACKGROUND and loop_time() - self._began_at > _LONG_WAIT_S
+            may_exist = transfer.need() is Urgency.BACKGROUND and loop_time() - self._began_at > _LONG_WAIT_S
             try:
                 return self._noted(store, await _create(transfer, store, self._key, self._body, may_exist=may_exist))
             finally:
@@ -119,19 +119,19 @@ class OrderedCopies:
             self._has_failure = True
         return answer
 
-    def _need_of(self, store: ObjectStore) -> Need:
+    def _need_of(self, store: ObjectStore) -> Urgency:
         """Decide how urgent the copy of an awaited object on ``store`` is now."""
         if self.is_stored:
-            return Need.SPARE if store.name in self._prompt else Need.BACKGROUND
+            return Urgency.SPARE if store.name in self._prompt else Urgency.BACKGROUND
         if store is not self.spare or self._has_failure:
-            return Need.AWAITED
+            return Urgency.AWAITED
         others = [each for each in self._lacking if each is not store]
         if any(map(_stands_still, others)):
-            return Need.AWAITED
+            return Urgency.AWAITED
         line = the_line()
         now = loop_time()
         is_worth_trying = now >= self._late_at and line.route(store).could_overtake(line.route(others[0]), now)
-        return Need.SPARE if is_worth_trying else Need.PAUSED
+        return Urgency.SPARE if is_worth_trying else Urgency.PAUSED
 
 
 async def _create(

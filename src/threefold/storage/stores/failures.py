@@ -221,7 +221,7 @@ def of_certificate(problem: str) -> tuple[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Failure:
+class RequestFailure:
     """A failed request. ``reason`` is a short phrase that follows the store's name, and contains no secret."""
 
     reason: str
@@ -274,34 +274,34 @@ class Failure:
         return self.status == 416
 
 
-def of_status(status: int, text: str) -> Failure:
+def of_status(status: int, text: str) -> RequestFailure:
     """Convert an HTTP response whose status is not 2xx to a Failure with a hint. ``text`` is the response's body."""
     code = _CODE.search(text)
     word = code[1] if code is not None else ""
-    return Failure(f"answered {status} {word}".rstrip(), status, word, of_answer(status, word, text))
+    return RequestFailure(f"answered {status} {word}".rstrip(), status, word, of_answer(status, word, text))
 
 
-def not_connected(error: OSError) -> Failure:
+def not_connected(error: OSError) -> RequestFailure:
     """Convert the error of a direct connection (http_pool.py, s3_lock.py) that could not be opened to a Failure."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason, hint = of_certificate(error.verify_message)
-        return Failure(reason, hint=hint)
+        return RequestFailure(reason, hint=hint)
     if isinstance(error, ssl.SSLError):
-        return Failure("does not speak TLS", hint=NO_TLS)
+        return RequestFailure("does not speak TLS", hint=NO_TLS)
     if isinstance(error, FirewallRefusal):
-        return Failure(BEHIND_FIREWALL, hint=FIREWALL)
+        return RequestFailure(BEHIND_FIREWALL, hint=FIREWALL)
     # asyncio replaces the text of an error by the address. The errors of the resolver have negative numbers.
     cause = error.strerror or ""
     if error.errno and error.errno > 0:
         cause = os.strerror(error.errno)
     reason = SILENT if isinstance(error, TimeoutError) else _NOT_REACHED
-    return Failure(reason, cause=cause)
+    return RequestFailure(reason, cause=cause)
 
 
-def failure_of(error: Exception) -> Failure:
+def failure_of(error: Exception) -> RequestFailure:
     """Convert an exception of obstore to a Failure, by the HTTP status and the error code in its text."""
     if isinstance(error, TimeoutError):
-        return Failure(SILENT)
+        return RequestFailure(SILENT)
     text, _, debug = str(error).partition("\n\nDebug source:")
     status = _STATUS.search(text)
     if status is not None:
@@ -309,18 +309,18 @@ def failure_of(error: Exception) -> Failure:
     one_of_many = _ONE_OF_MANY.search(text)
     if one_of_many is not None:
         if one_of_many.groups() == ("The specified blob does not exist.", "404"):
-            return Failure("answered 404 BlobNotFound", 404, "BlobNotFound")
-        return Failure(f"answered {one_of_many[2]}")
+            return RequestFailure("answered 404 BlobNotFound", 404, "BlobNotFound")
+        return RequestFailure(f"answered {one_of_many[2]}")
     if _PAST_THE_END in text:
-        return Failure("has an object that ends before the requested range", 416)
+        return RequestFailure("has an object that ends before the requested range", 416)
     transport = _TRANSPORT.search(debug)
     if transport is not None:
         reason, hint = of_connection(debug)
         reason = reason or _TRANSPORT_REASONS.get(transport[1], "closed the connection early")
         number = _OS_ERROR.search(debug)
         cause = os.strerror(int(number[1])) if number else ""
-        return Failure(reason, hint=hint, cause=cause)
+        return RequestFailure(reason, hint=hint, cause=cause)
     for words, reason in _OTHER_REASONS.items():
         if words in text:
-            return Failure(reason, 301 if "redirect" in words else 0)
-    return Failure(f"failed with {type(error).__name__}")
+            return RequestFailure(reason, 301 if "redirect" in words else 0)
+    return RequestFailure(f"failed with {type(error).__name__}")

@@ -17,7 +17,7 @@ import httptools
 from threefold.kernel.clock import Clock
 from threefold.kernel.network import tcp
 from threefold.kernel.protocols import frames
-from threefold.storage.stores.connections import Connection
+from threefold.storage.stores.connections import ObservedConnection
 from threefold.storage.stores.failures import SILENT
 from threefold.storage.stores.s3_direct import DirectS3
 from threefold.storage.stores.store import CreateResult, StreamAnswers, StreamListener, Unknown
@@ -239,7 +239,7 @@ class _OldestFrame:
         self._size = size
         self._end: int | None = None  # when this many bytes are acknowledged, the frame has certainly arrived
 
-    def __call__(self, connection: Connection, _age_s: float) -> float | None:
+    def __call__(self, connection: ObservedConnection, _age_s: float) -> float | None:
         """Return when the frame has last made progress on this connection, or None if it is not under way there."""
         if connection.inode != self._inode:
             return None

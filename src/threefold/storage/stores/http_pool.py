@@ -29,7 +29,7 @@ from threefold.kernel.network import tcp
 from threefold.kernel.protocols import frames
 from threefold.storage.room import ROOM_HEADER, Room, decode_room
 from threefold.storage.stores.connecting.dialer import Dialer
-from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
+from threefold.storage.stores.failures import SILENT, RequestFailure, not_connected, of_status
 from threefold.storage.stores.transfer import Deadline, Peer, any_small, on_socket
 
 MAX_CONNECTING: Final = 10
@@ -43,9 +43,9 @@ _ANNOUNCEMENT: Final = frames.ANNOUNCEMENT.encode()
 _ROOM: Final = ROOM_HEADER.encode()
 _LENGTH_HEADERS: Final = (b"content-length", b"transfer-encoding")
 
-Outcome = bytes | Failure  # the body of a successful response
+Outcome = bytes | RequestFailure  # the body of a successful response
 # Only the end of the connection marks the end of such a response, so a truncated one would look complete.
-NO_LENGTH: Final = Failure("sent a response without a length")
+NO_LENGTH: Final = RequestFailure("sent a response without a length")
 
 
 @dataclass(eq=False, slots=True)
@@ -117,7 +117,7 @@ class ConnectionPool:
         """Fail a request that has got no connection in time. Once it is sent, its connection limits the time."""
         if request in self._waiting:
             del self._waiting[request]
-            request.callback(Failure(SILENT))
+            request.callback(RequestFailure(SILENT))
 
     async def connect(self, protocol: asyncio.Protocol) -> asyncio.Transport:
         """Open a connection to the server that the caller owns, with ``protocol``. Raises OSError if that fails."""
@@ -151,7 +151,7 @@ class ConnectionPool:
         waiting = self._waiting
         self._waiting = {}
         for request in waiting:
-            request.callback(Failure("closed the connection early"))
+            request.callback(RequestFailure("closed the connection early"))
         for task in self._connecting:
             task.cancel()
         self.close_idle()
@@ -243,7 +243,7 @@ class _Connection(asyncio.Protocol):
         self._callback = callback
         self._deadline = Deadline(self._pool.peer, self._loop, self._time_out, seconds, self._carrier, len(body))
         if self._transport is None or self._transport.is_closing():
-            self._loop.call_soon(self._end, Failure("closed the connection early"))
+            self._loop.call_soon(self._end, RequestFailure("closed the connection early"))
         else:
             self._transport.writelines((head, body))
 
@@ -256,7 +256,7 @@ class _Connection(asyncio.Protocol):
     def _time_out(self) -> None:
         """Fail the current request as unanswered, and close the pool's idle connections, which may be dead too."""
         self._pool.close_idle()
-        self._end(Failure(SILENT))
+        self._end(RequestFailure(SILENT))
 
     def _end(self, outcome: Outcome, *, reusable: bool = False) -> None:
         """Finish the current request, if there is one, by passing ``outcome`` to its callback.
@@ -271,7 +271,7 @@ class _Connection(asyncio.Protocol):
         if reusable:
             self._pool.release(self)  # before the callback, which may send the next request
         else:
-            if self._transport is not None and isinstance(outcome, Failure):  # a part of the body may be unsent
+            if self._transport is not None and isinstance(outcome, RequestFailure):  # a part of the body may be unsent
                 tcp.reset(self._transport)
             self.close()
         if callback is not None:
@@ -291,14 +291,14 @@ class _Connection(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-            self._end(Failure("sent an incomplete response"))
+            self._end(RequestFailure("sent an incomplete response"))
             return
         answers = self._answers
         self._answers = []
         is_unasked = self._callback is None
         are_several = len(answers) > 1 or (answers and self._body)  # then the right one is unknown
         if is_unasked or are_several or len(self._body) > _MAX_BODY_BYTES:
-            self._end(Failure("sent an unexpected response"))
+            self._end(RequestFailure("sent an unexpected response"))
         elif answers:
             outcome, reusable = answers[0]
             self._end(outcome, reusable=reusable)
@@ -306,7 +306,7 @@ class _Connection(asyncio.Protocol):
     def connection_lost(self, _exc: Exception | None) -> None:
         """Fail the current request, if there is one, because the connection ended before its response did."""
         self._transport = None
-        failure = NO_LENGTH if self._has_length is False else Failure("closed the connection early")
+        failure = NO_LENGTH if self._has_length is False else RequestFailure("closed the connection early")
         self._end(failure)
 
     # httptools

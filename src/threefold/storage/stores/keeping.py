@@ -53,7 +53,7 @@ class Right(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Rule:
+class LifecycleRule:
     """A lifecycle rule."""
 
     prefix: str
@@ -73,11 +73,11 @@ class BucketAnswers:
     dangers: Mapping[str, Right]  # by words that continue "the key can"
     force_deletes: bool  # MinIO's forced delete has removed a version
     reads_versions: bool
-    rules: tuple[Rule, ...] | None  # None if they cannot be read
+    rules: tuple[LifecycleRule, ...] | None  # None if they cannot be read
     is_minio: bool = False
 
 
-def parse_rules(document: bytes, *, with_disabled: bool = False) -> tuple[Rule, ...] | None:
+def parse_rules(document: bytes, *, with_disabled: bool = False) -> tuple[LifecycleRule, ...] | None:
     """Return the rules of a lifecycle configuration that can apply to Threefold's objects, or None if it is invalid."""
     try:
         root = ET.fromstring(document)  # noqa: S314 - expat limits the expansion of entities
@@ -89,7 +89,7 @@ def parse_rules(document: bytes, *, with_disabled: bool = False) -> tuple[Rule, 
     return rules if "Lifecycle" in root.tag else None
 
 
-def _rule(element: ET.Element) -> Rule:
+def _rule(element: ET.Element) -> LifecycleRule:
     """Read one rule. MinIO can also expire versions by their number alone, or together with their delete marker."""
     days = []
     if (noncurrent := element.find("{*}NoncurrentVersionExpiration")) is not None:
@@ -98,21 +98,21 @@ def _rule(element: ET.Element) -> Rule:
         days.append(int(with_marker))
 
     age = int(element.findtext("{*}Expiration/{*}Days") or 0)
-    return Rule(
+    return LifecycleRule(
         prefix="".join(each.text or "" for each in element.findall(".//{*}Prefix")),
         version_days=min(days, default=None),
         expires_objects=age > 0 or bool(element.findtext("{*}Expiration/{*}Date")),
     )
 
 
-def kept_days(rules: Iterable[Rule], root: str) -> int | None:
+def kept_days(rules: Iterable[LifecycleRule], root: str) -> int | None:
     """Return for how many days the rules keep each old version that a recovery needs, or None for no limit."""
     return min(
         (each.version_days for each in _for_recovery(rules, root) if each.version_days is not None), default=None
     )
 
 
-def _for_recovery(rules: Iterable[Rule], root: str) -> list[Rule]:
+def _for_recovery(rules: Iterable[LifecycleRule], root: str) -> list[LifecycleRule]:
     """Return the rules that apply to objects which a recovery needs."""
     folders = [root + kind.prefix for kind in KINDS if kind.prefix not in _NOT_FOR_RECOVERY]
     return [rule for rule in rules if any(map(rule.covers, folders))]
@@ -131,7 +131,7 @@ def judge_bucket(store: str, found: BucketAnswers) -> Keeping:
     return replace(answer, keeps=True, why=why, hint=hint)
 
 
-def period_by_rules(store: str, root: str, rules: tuple[Rule, ...] | None) -> Keeping:
+def period_by_rules(store: str, root: str, rules: tuple[LifecycleRule, ...] | None) -> Keeping:
     """Return how long a bucket has its old versions, by the shortest rule. It stays open whether the bucket keeps."""
     if rules is None:
         return Keeping(store=store, keeps=None)

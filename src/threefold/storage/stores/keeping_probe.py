@@ -19,14 +19,14 @@ from threefold.kernel.network.http_client import Response
 from threefold.storage.room import ROOM_HEADER
 from threefold.storage.stores.address import StoreConfig, is_sftp, location_of
 from threefold.storage.stores.clients import signed_requests
-from threefold.storage.stores.failures import Failure, of_status
+from threefold.storage.stores.failures import RequestFailure, of_status
 from threefold.storage.stores.keeping import (
     ATTACK_PAGE,
     GUIDE,
     BucketAnswers,
     Keeping,
+    LifecycleRule,
     Right,
-    Rule,
     judge_bucket,
     parse_rules,
     period_by_rules,
@@ -106,7 +106,7 @@ def _probe_of(config: StoreConfig) -> _BucketProbe | None:
 class _NoAnswer(Exception):
     """A request has failed in a way that says nothing about the key's rights (invariant 7)."""
 
-    def __init__(self, failure: Failure) -> None:
+    def __init__(self, failure: RequestFailure) -> None:
         super().__init__(failure.reason)
         self.failure = failure
 
@@ -124,7 +124,7 @@ class _BucketProbe:
         """Write and delete the test object, and find out whether its version stays and what could remove it."""
         written = _required(await self._send("PUT", self._key, body=_BODY))
         deleted = await self._send("DELETE", self._key, headers=_FORCE)
-        if isinstance(deleted, Failure):  # MinIO refuses the header in a bucket with Object Lock
+        if isinstance(deleted, RequestFailure):  # MinIO refuses the header in a bucket with Object Lock
             deleted = _required(await self._send("DELETE", self._key))
         version = _version_query(written)
         if not version:
@@ -142,7 +142,7 @@ class _BucketProbe:
         found = BucketAnswers(
             root=self._root,
             dangers=dangers,
-            force_deletes=is_minio and isinstance(read, Failure) and read.status == 404,
+            force_deletes=is_minio and isinstance(read, RequestFailure) and read.status == 404,
             reads_versions=isinstance(read, Response) and isinstance(listed, Response),
             rules=await self._rules(),
             is_minio=is_minio,
@@ -152,11 +152,11 @@ class _BucketProbe:
     async def period(self) -> Keeping | None:
         """Read how long old versions stay. Returns None unless the leader's latest beacon has got a version."""
         listed = await self._newest_version(_OFTEN_WRITTEN)
-        if isinstance(listed, Failure) or not _VERSION_ID.search(listed.body):
+        if isinstance(listed, RequestFailure) or not _VERSION_ID.search(listed.body):
             return None
         return period_by_rules(self._store, self._root, await self._rules())
 
-    async def _newest_version(self, key: str) -> Response | Failure:
+    async def _newest_version(self, key: str) -> Response | RequestFailure:
         """List the newest version of one of the store's keys."""
         return await self._send("GET", "", f"max-keys=1&prefix={quote(self._root + key, safe='')}&versions=")
 
@@ -170,7 +170,7 @@ class _BucketProbe:
     async def _deletes_versions(self, version: str, marker: str) -> Right:
         """Try to delete the test object's delete marker. A bucket's default retention would protect its version."""
         answer = await self._send("DELETE", self._key, marker or version)
-        if isinstance(answer, Failure):
+        if isinstance(answer, RequestFailure):
             return Right.DENIED if answer.code in _REFUSALS else Right.UNCLEAR
         await self._send("DELETE", self._key, version)  # the object is visible again
         return Right.GRANTED
@@ -178,25 +178,25 @@ class _BucketProbe:
     async def _changes(self, setting: str, *, authorises_first: bool) -> Right:
         """Ask to replace a setting of the bucket by an invalid document."""
         answer = await self._send("PUT", "", f"{setting}=", body=_BODY)
-        if isinstance(answer, Failure) and answer.code in _REFUSALS:
+        if isinstance(answer, RequestFailure) and answer.code in _REFUSALS:
             return Right.DENIED
         return Right.GRANTED if authorises_first else Right.UNCLEAR
 
-    async def _rules(self) -> tuple[Rule, ...] | None:
+    async def _rules(self) -> tuple[LifecycleRule, ...] | None:
         """Return the bucket's lifecycle rules, or None if the key cannot read them."""
         answer = await self._send("GET", "", "lifecycle=")
-        if isinstance(answer, Failure):
+        if isinstance(answer, RequestFailure):
             return () if answer.code == "NoSuchLifecycleConfiguration" else None
         return parse_rules(answer.body)
 
     async def _send(
         self, method: str, key: str, query: str = "", *, headers: dict[str, str] | None = None, body: bytes = b""
-    ) -> Response | Failure:
+    ) -> Response | RequestFailure:
         """Send one request, and return its response or the store's refusal. An empty ``key`` addresses the bucket."""
         answer = await self._client.send(
             method, key, query, headers or {}, body, _TIMEOUT_S, max_bytes=_MAX_RULES_BYTES
         )
-        if isinstance(answer, Failure):
+        if isinstance(answer, RequestFailure):
             raise _NoAnswer(answer)
         if answer.accepted:
             return answer
@@ -206,9 +206,9 @@ class _BucketProbe:
         raise _NoAnswer(failure)
 
 
-def _required(answer: Response | Failure) -> Response:
+def _required(answer: Response | RequestFailure) -> Response:
     """Return the response to a request that every usable store accepts."""
-    if isinstance(answer, Failure):
+    if isinstance(answer, RequestFailure):
         raise _NoAnswer(answer)
     return answer
 

@@ -26,14 +26,14 @@ _LOG_IDENTITY: Final = "format"  # the object that tells one log from another
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class SigningAccess:
     """All that decides with which key a client signs: its settings, and without a secret there the environment."""
 
     config: StoreConfig
     identity: tuple[tuple[str, bytes], ...]
 
     @classmethod
-    def of(cls, config: StoreConfig) -> Access:
+    def of(cls, config: StoreConfig) -> SigningAccess:
         """Return the access that a client of ``config`` would have if it were opened now."""
         return cls(config, identity_of(location_of(config).scheme) if config.secret_access_key is None else ())
 
@@ -56,7 +56,7 @@ class KeyFollower:
         self._open_client = open_client
         self._clock = clock
         self._report = report
-        self._used = self._seen = Access.of(config)
+        self._used = self._seen = SigningAccess.of(config)
         self._retry_at = 0.0
         self._retry_s = POLL_S
         self._test_folder = f"probe/{clock.new_id()}"
@@ -75,7 +75,7 @@ class KeyFollower:
 
     async def _look(self) -> None:
         """Read the key, and try it if it is new or its next attempt is due. Raises why it cannot be used."""
-        access = Access.of(self._read_config())
+        access = SigningAccess.of(self._read_config())
         if access != self._seen:
             self._seen = access
             self._retry_at = 0.0
@@ -87,7 +87,7 @@ class KeyFollower:
         if access == self._used:
             self._store.key_trouble = ""
 
-    async def _change_to(self, access: Access) -> None:
+    async def _change_to(self, access: SigningAccess) -> None:
         """Open a client with the new key, test it, and let the store use it. Raises why it cannot be used."""
         had_key = self._used.config.secret_access_key != ""
         if had_key and location_of(access.config) != location_of(self._used.config):  # at Azure, the id is the account

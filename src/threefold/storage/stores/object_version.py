@@ -8,7 +8,7 @@ from typing import Final
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
+class ObjectVersion:
     """One version of an object, or a delete marker. ``at`` is when it was written, by the store's clock."""
 
     key: str
@@ -20,7 +20,7 @@ class Version:
 
 
 # The versions of one key, the oldest first. The last one is the current one.
-History = tuple[Version, ...]
+History = tuple[ObjectVersion, ...]
 
 # The stores' clocks differ, so their views of one time end at different moments. A late view could then lack the log
 # entries that a trim has deleted, while an early view lacks the segment that replaced them. So a view ignores the
@@ -34,7 +34,7 @@ _PACK_PREFIXES: Final = ("packs/", "files/packs/")
 _WITHDRAWAL: Final = timedelta(minutes=1)
 
 
-def version_as_of(history: History, moment: datetime, margin: timedelta = DELETION_MARGIN) -> Version | None:
+def version_as_of(history: History, moment: datetime, margin: timedelta = DELETION_MARGIN) -> ObjectVersion | None:
     """Return the version that a store shows as of ``moment``, or None if the key is absent then.
 
     That is the last one to arrive before ``moment``, unless it was deleted more than ``margin`` before. A pack may
@@ -58,7 +58,7 @@ def version_as_of(history: History, moment: datetime, margin: timedelta = DELETI
     return shown or _late_pack(history, moment, margin)
 
 
-def _late_pack(history: History, moment: datetime, margin: timedelta) -> Version | None:
+def _late_pack(history: History, moment: datetime, margin: timedelta) -> ObjectVersion | None:
     """Return the first version that arrived within ``margin`` after ``moment``, if the object is a pack."""
     late = (each for each in history if moment <= each.at < moment + margin and not each.is_marker)
     return next((each for each in late if each.key.startswith(_PACK_PREFIXES)), None)

@@ -26,10 +26,10 @@ from threefold.storage.stores.store import (
     Gone,
     Locked,
     ObjectStore,
-    Obstacle,
     Page,
     StreamListener,
     Unknown,
+    UnusablePath,
     create_nowait,
     create_stream,
     digest_of,
@@ -257,7 +257,7 @@ class ObservedStore:
         """Return the digest that the wrapped store computes. It is not recorded, because most stores send nothing."""
         return await digest_of(self._store, key)
 
-    async def obstacles(self) -> Sequence[Obstacle] | Unknown:
+    async def obstacles(self) -> Sequence[UnusablePath] | Unknown:
         """Return the entries that the wrapped store cannot use."""
         return await obstacles_of(self._store)
 

@@ -25,7 +25,7 @@ from threefold.storage.stores.address import StoreConfig, StoreLocation, locatio
 from threefold.storage.stores.clients import open_clients, trusted
 from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.connecting.dialer import Dialer
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 from threefold.storage.stores.past import PastStore
 from threefold.storage.stores.redirect import Redirects
 from threefold.storage.stores.remote import Clients, RemoteStore
@@ -67,7 +67,7 @@ async def await_turns(configs: Iterable[StoreConfig]) -> None:
         await asyncio.gather(*(await_turn(each, SystemClock()) for each in logins))
 
 
-async def await_room(urls: Mapping[str, str], role: Role) -> None:
+async def await_room(urls: Mapping[str, str], role: CallerRole) -> None:
     """Wait until the firewalls of these SFTP stores, given by name, leave room for a process in that role."""
     servers = [sftp_address(name, url) for name, url in urls.items()]
     await asyncio.gather(*(Dialer(each.host, each.port, SystemClock()).await_room(role) for each in servers))

@@ -19,7 +19,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.words import moment as shown
 from threefold.storage.stores.address import StoreConfig, is_sftp
 from threefold.storage.stores.keeping import ATTACK_PAGE
-from threefold.storage.stores.object_version import DELETION_MARGIN, Version, version_as_of
+from threefold.storage.stores.object_version import DELETION_MARGIN, ObjectVersion, version_as_of
 from threefold.storage.stores.store import ABSENT, Gone, ListedObject, Page, Unknown
 from threefold.storage.stores.versions import BucketVersions, NoVersions
 
@@ -36,15 +36,15 @@ class _View(Protocol):
         """Return the earliest time that the store can show, if it tells. Raises NoVersions if it keeps nothing."""
         ...
 
-    async def find(self, key: str) -> Version | None:
+    async def find(self, key: str) -> ObjectVersion | None:
         """Return the version of one key, or None if the key is absent."""
         ...
 
-    def below(self, folder: str, after: str) -> AsyncGenerator[Version]:
+    def below(self, folder: str, after: str) -> AsyncGenerator[ObjectVersion]:
         """Yield the versions whose keys begin with ``folder`` and follow ``after``, in the order of their keys."""
         ...
 
-    async def read(self, version: Version, start: int, length: int | None) -> bytes:
+    async def read(self, version: ObjectVersion, start: int, length: int | None) -> bytes:
         """Return up to ``length`` bytes of a version, from ``start`` on."""
         ...
 
@@ -58,7 +58,7 @@ class _ServerView:
     def __init__(self, server: KeptVersions, moment: datetime) -> None:
         self._server = server
         self._moment = moment
-        self._versions: dict[str, Version] = {}
+        self._versions: dict[str, ObjectVersion] = {}
         self._keys: list[str] = []
 
     async def complete_since(self) -> datetime | None:
@@ -72,17 +72,17 @@ class _ServerView:
         self._keys = sorted(self._versions)
         return (await self._server.status()).complete_since
 
-    async def find(self, key: str) -> Version | None:
+    async def find(self, key: str) -> ObjectVersion | None:
         return self._versions.get(key)
 
-    async def below(self, folder: str, after: str) -> AsyncGenerator[Version]:
+    async def below(self, folder: str, after: str) -> AsyncGenerator[ObjectVersion]:
         for place in range(bisect_right(self._keys, max(folder, after)), len(self._keys)):
             key = self._keys[place]
             if not key.startswith(folder):
                 return
             yield self._versions[key]
 
-    async def read(self, version: Version, start: int, length: int | None) -> bytes:
+    async def read(self, version: ObjectVersion, start: int, length: int | None) -> bytes:
         return await self._server.read(version, start=start, length=length)
 
     async def close(self) -> None:
@@ -95,17 +95,17 @@ class _BucketView:
     def __init__(self, bucket: BucketVersions, moment: datetime) -> None:
         self._bucket = bucket
         self._moment = moment
-        self._known: dict[str, Version | None] = {}  # the past does not change
+        self._known: dict[str, ObjectVersion | None] = {}  # the past does not change
 
     async def complete_since(self) -> datetime | None:
         return await self._bucket.complete_since()
 
-    async def find(self, key: str) -> Version | None:
+    async def find(self, key: str) -> ObjectVersion | None:
         if key not in self._known:
             self._known[key] = version_as_of(await self._bucket.history(key), self._moment)
         return self._known[key]
 
-    async def below(self, folder: str, after: str) -> AsyncGenerator[Version]:
+    async def below(self, folder: str, after: str) -> AsyncGenerator[ObjectVersion]:
         async with aclosing(self._bucket.walk(folder, after=after, skipped=_is_not_kept)) as histories:
             async for history in histories:
                 version = version_as_of(history, self._moment)
@@ -113,7 +113,7 @@ class _BucketView:
                     self._known[version.key] = version
                     yield version
 
-    async def read(self, version: Version, start: int, length: int | None) -> bytes:
+    async def read(self, version: ObjectVersion, start: int, length: int | None) -> bytes:
         return await self._bucket.read(version, start=start, length=length)
 
     async def close(self) -> None:

@@ -22,10 +22,10 @@ from urllib.parse import urljoin, urlsplit
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.network.http_client import Request, Response, send, send_blocking
+from threefold.kernel.network.http_client import HttpRequest, Response, send, send_blocking
 from threefold.storage.stores import failures
 from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, location_of, region_of
-from threefold.storage.stores.failures import Failure
+from threefold.storage.stores.failures import RequestFailure
 from threefold.storage.stores.remote import Clients
 from threefold.storage.stores.store_time import date_of
 
@@ -41,7 +41,7 @@ def bucket_region(config: StoreConfig) -> str:
     """
     url = f"{endpoint_of(config)}/{location_of(config).bucket}"
     try:
-        region = _region(send_blocking(Request("HEAD", url, proxy=asks_through_proxy(config)), config.log_timeout))
+        region = _region(send_blocking(HttpRequest("HEAD", url, proxy=asks_through_proxy(config)), config.log_timeout))
     except Unavailable:
         return ""
     return region if REGION_NAME.fullmatch(region) else ""
@@ -74,13 +74,13 @@ class Redirects:
     ) -> None:
         self._config, self._bucket, self._trusted, self._reopen = config, bucket, trusted, reopen
 
-    async def resolve(self, failure: Failure) -> Clients | Failure:
+    async def resolve(self, failure: RequestFailure) -> Clients | RequestFailure:
         """Find out whether ``failure`` was caused by a redirect, by sending one request without credentials.
 
         Returns clients for the bucket's real address, or else the failure, if possible with a better explanation.
         """
         url = f"{endpoint_of(self._config).rstrip('/')}/{self._bucket}/?list-type=2&max-keys=1"
-        request = Request("GET", url, tls=self._trusted(self._config), proxy=asks_through_proxy(self._config))
+        request = HttpRequest("GET", url, tls=self._trusted(self._config), proxy=asks_through_proxy(self._config))
         asked_at = SystemClock().now()
         try:
             answer = await send(request, self._config.log_timeout)
@@ -94,22 +94,24 @@ class Redirects:
             return replace(failure, hint=failures.set_region(_region(answer)))
         return failure
 
-    def _follow(self, answer: Response, failure: Failure, url: str) -> Clients | Failure:
+    def _follow(self, answer: Response, failure: RequestFailure, url: str) -> Clients | RequestFailure:
         """Return clients for the target of a temporary redirect, or else a failure that explains the redirect.
 
         A redirect from HTTPS to HTTP is not followed.
         """
         endpoint = target(answer, url, self._bucket)
         if not endpoint:
-            return Failure("redirects to an address that is not an object store", answer.status, hint=failures.NO_STORE)
+            return RequestFailure(
+                "redirects to an address that is not an object store", answer.status, hint=failures.NO_STORE
+            )
         if answer.status in _TEMPORARY:
             downgrade = url.startswith("https:") and not endpoint.startswith("https:")
             try:
                 return failure if downgrade else self._reopen(endpoint, _region(answer))
             except BadInput as error:
-                return Failure(f"redirects to {endpoint}", answer.status, hint=error.message)
+                return RequestFailure(f"redirects to {endpoint}", answer.status, hint=error.message)
         region = f', region = "{_region(answer)}"' if _region(answer) else ""
-        return Failure(f"redirects to {endpoint}", answer.status, hint=f'set endpoint = "{endpoint}"{region}')
+        return RequestFailure(f"redirects to {endpoint}", answer.status, hint=f'set endpoint = "{endpoint}"{region}')
 
 
 def _region(answer: Response) -> str:

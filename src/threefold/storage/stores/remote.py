@@ -38,7 +38,7 @@ from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.line.carrier import announce_ports, is_watched
 from threefold.storage.room import Room
 from threefold.storage.stores.connecting.lookup_timer import LookupTimer
-from threefold.storage.stores.failures import Failure, failure_of, not_connected
+from threefold.storage.stores.failures import RequestFailure, failure_of, not_connected
 from threefold.storage.stores.frame_stream import FrameStream
 from threefold.storage.stores.http_pool import NO_LENGTH
 from threefold.storage.stores.read_turns import ReadTurns
@@ -116,7 +116,7 @@ class RemoteStore:
         log_timeout: float,
         bulk_timeout: float,
         clock: Clock,
-        redirected: Callable[[Failure], Awaitable[Clients | Failure]] | None = None,
+        redirected: Callable[[RequestFailure], Awaitable[Clients | RequestFailure]] | None = None,
     ) -> None:
         """Set up the store ``name`` without sending a request.
 
@@ -127,7 +127,7 @@ class RemoteStore:
         self._to_close: list[DirectS3 | None] = []
         self._fallback_until = -inf
         self._answered = False
-        self._refusal: tuple[float, Failure, Failure] | None = None  # time, failure, explained failure
+        self._refusal: tuple[float, RequestFailure, RequestFailure] | None = None  # time, failure, explained failure
         self._name = name
         self._root = f"{prefix}/" if prefix else ""
         self._log_timeout = log_timeout
@@ -174,7 +174,7 @@ class RemoteStore:
             failure = await self._create(key, body) if explained is None else explained
         return self._create_answer(failure)
 
-    async def _create(self, key: str, body: bytes) -> Failure | None:
+    async def _create(self, key: str, body: bytes) -> RequestFailure | None:
         """Send one create with the client that suits the size of the body. Returns None if it created the object."""
         if self._direct is not None and len(body) <= SMALL and not is_watched():
             return await self._direct.create(f"{self._root}{key}", body, self._log_timeout)
@@ -202,7 +202,7 @@ class RemoteStore:
             self._name, lambda: self._direct, listener, root=self._root, timeout_s=self._log_timeout, clock=self._clock
         )
 
-    def _create_answer(self, failure: Failure | None) -> CreateResult | Unknown:
+    def _create_answer(self, failure: RequestFailure | None) -> CreateResult | Unknown:
         """Convert the result of a create request to the store's answer. A ``failure`` of None means success.
 
         After a redirect, the direct connections are given up, because they lead to the wrong address.
@@ -244,13 +244,13 @@ class RemoteStore:
         if self._locks is None:
             return None
         answer = await self._locks.locked_until(f"{self._root}{key}", self._log_timeout)
-        return self._lock_answer(answer) if isinstance(answer, Failure) else answer
+        return self._lock_answer(answer) if isinstance(answer, RequestFailure) else answer
 
     def _cannot_lock(self) -> NotLocked:
         """Return the answer to a request for a retention lock when the store has no client for locks."""
         return NotLocked(f"{self._name} does not support retention locks with these settings")
 
-    def _lock_answer(self, failure: Failure) -> Unknown:
+    def _lock_answer(self, failure: RequestFailure) -> Unknown:
         """Convert a failed request about a retention lock to NotLocked if the store refused it, else to Unknown."""
         if failure.status in _LOCK_REFUSED and not failure.full:
             return NotLocked(f"{self._name} {failure.reason}", failure.hint)
@@ -296,14 +296,14 @@ class RemoteStore:
         answer = await self._send(
             self._log_timeout, lambda: obstore.get_async(self._client, f"{self._root}{key}", options=wanted)
         )
-        if isinstance(answer, Failure):
+        if isinstance(answer, RequestFailure):
             if answer.past_the_end:
                 return b""
             return ABSENT if answer.absent else self._unknown(answer)
         first, last = answer.range
         carrier = any_download if last - first > ONE_FLIGHT_BYTES else any_small
         body = await self._ask_once(self._timeout_for(last - first), answer.bytes_async(), carrier)
-        return self._unknown(body) if isinstance(body, Failure) else bytes(body)[:length]
+        return self._unknown(body) if isinstance(body, RequestFailure) else bytes(body)[:length]
 
     def _for_polling(self) -> DirectS3 | None:
         """Return the direct client for frequent small reads and overwrites, or None if obstore has to send them.
@@ -314,7 +314,7 @@ class RemoteStore:
             return self._direct
         return None
 
-    def _falls_back(self, failure: Failure) -> bool:
+    def _falls_back(self, failure: RequestFailure) -> bool:
         """Decide whether obstore has to repeat a request that failed on a direct connection.
 
         That is so after a redirect or a response without a length, which only obstore handles. obstore then also sends
@@ -328,7 +328,7 @@ class RemoteStore:
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
         """Return one page of the objects under ``prefix`` whose keys follow ``after``, or the failure."""
         page = await self._send(self._bulk_timeout, lambda: self._list(prefix, after, limit), any_download)
-        return self._unknown(page) if isinstance(page, Failure) else page
+        return self._unknown(page) if isinstance(page, RequestFailure) else page
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
         """Delete the objects, and ignore those that are missing. Returns None on success.
@@ -339,7 +339,7 @@ class RemoteStore:
             return None
         paths = [f"{self._root}{key}" for key in keys]
         failure = await self._send(self._bulk_timeout, lambda: obstore.delete_async(self._client, paths))
-        if not isinstance(failure, Failure):
+        if not isinstance(failure, RequestFailure):
             return None
         # Azure and GCS report an error for a missing key, without the results for the other keys. With retention locks,
         # one locked key can make the request fail. So delete the keys one by one.
@@ -353,12 +353,12 @@ class RemoteStore:
         if self._locks is None:
             return await self.delete([key])
         version = await self._locks.version(f"{self._root}{key}", self._log_timeout)
-        if isinstance(version, Failure):
+        if isinstance(version, RequestFailure):
             return self._unknown(version)
         failure = await self._locks.delete_version(f"{self._root}{key}", version, self._log_timeout)
         return None if failure is None else await self._delete_answer(key, failure, version)
 
-    async def _delete_answer(self, key: str, failure: Failure, version: str = "") -> Locked | Unknown:
+    async def _delete_answer(self, key: str, failure: RequestFailure, version: str = "") -> Locked | Unknown:
         """Return the answer to a failed delete: Locked if the store reports a lock on the object, else Unknown."""
         if self._locks is not None and (failure.status == 403 or "AccessDenied" in failure.reason):
             until = await self.locked_until(key)
@@ -374,7 +374,7 @@ class RemoteStore:
         if self._bulk is not None:
             self._bulk.close()
 
-    async def _put(self, key: str, body: bytes, mode: Any) -> Failure | None:
+    async def _put(self, key: str, body: bytes, mode: Any) -> RequestFailure | None:
         """Upload the object with obstore, and return None on success. ``mode`` is "create" or "overwrite"."""
 
         def put() -> Awaitable[Any]:
@@ -382,7 +382,7 @@ class RemoteStore:
             return obstore.put_async(self._client, f"{self._root}{key}", body, mode=mode)
 
         answer = await self._send(self._timeout_for(len(body)), put, sent=len(body))
-        return answer if isinstance(answer, Failure) else None
+        return answer if isinstance(answer, RequestFailure) else None
 
     async def _list(self, prefix: str, after: str, limit: int) -> Page:
         """List one page. Stops when it is full: checking whether more objects follow would cost another request.
@@ -418,7 +418,7 @@ class RemoteStore:
 
     async def _send(
         self, seconds: float, request: Callable[[], Awaitable[T]], carrier: Carrier | None = None, *, sent: int = 0
-    ) -> T | Failure:
+    ) -> T | RequestFailure:
         """Send a request. If it was redirected, send it to the new address: a redirected request has had no effect."""
         now = self._clock.monotonic()
         if self._direct is not None and now < self._direct.pool.dialer.paused_until:
@@ -426,7 +426,7 @@ class RemoteStore:
             return not_connected(FirewallRefusal())  # obstore's attempts would prolong the ban
         self._lookups.measure_if_due(now)
         answer = await self._ask_once(seconds, request(), carrier, sent=sent)
-        if not isinstance(answer, Failure) or answer.absent or answer.exists:
+        if not isinstance(answer, RequestFailure) or answer.absent or answer.exists:
             self._answered = True
             return answer
         explained = await self._resolve_redirect(answer)
@@ -434,7 +434,7 @@ class RemoteStore:
             return explained
         return await self._ask_once(seconds, request(), carrier, sent=sent)
 
-    async def _resolve_redirect(self, failure: Failure) -> Failure | None:
+    async def _resolve_redirect(self, failure: RequestFailure) -> RequestFailure | None:
         """Find out whether a request failed because the bucket has another address, and switch to that address.
 
         Returns None after a switch, so that the caller repeats the request. Otherwise returns the failure, if possible
@@ -448,7 +448,7 @@ class RemoteStore:
         if self._refusal is not None and self._refusal[1] == failure and now - self._refusal[0] < _EXPLANATION_VALID_S:
             return self._refusal[2]
         found = await self._redirected(failure)
-        if isinstance(found, Failure):
+        if isinstance(found, RequestFailure):
             self._refusal = now, failure, found
             return found
         self._use(found)
@@ -456,7 +456,7 @@ class RemoteStore:
 
     async def _ask_once(
         self, seconds: float, request: Awaitable[T], carrier: Carrier | None = None, *, sent: int = 0
-    ) -> T | Failure:
+    ) -> T | RequestFailure:
         """Wait for one request, which sends ``sent`` bytes, and return its result or a Failure instead of an exception.
 
         The request may be without progress for ``seconds``. If that is longer than ``log_timeout``, it also ends when
@@ -464,10 +464,10 @@ class RemoteStore:
         """
         try:
             async with self._peer.limit(seconds, carrier or sending(sent), sent, watched=seconds > self._log_timeout):
-                answer: T | Failure = await request
+                answer: T | RequestFailure = await request
         except Exception as error:  # noqa: BLE001 (every error of the client is an answer)
             answer = failure_of(error)
-        if not isinstance(answer, Failure) or answer.status:
+        if not isinstance(answer, RequestFailure) or answer.status:
             self._peer.heard_at = asyncio.get_running_loop().time()
         else:
             self._peer.reconnections += 1
@@ -477,7 +477,7 @@ class RemoteStore:
         """Return the time limit in seconds for a request that transfers ``size`` bytes."""
         return self._log_timeout if size <= SMALL else self._bulk_timeout
 
-    def _unknown(self, failure: Failure) -> Unknown:
+    def _unknown(self, failure: RequestFailure) -> Unknown:
         """Convert a failure to the answer Unknown, or one of its subtypes, with the store's name."""
         if failure.full:
             return Full(f"{self._name} {failure.reason}", failure.hint)

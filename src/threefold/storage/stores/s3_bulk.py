@@ -29,7 +29,7 @@ from threefold.kernel.network.tcp import discard_on_close
 from threefold.kernel.process.threads import in_own_thread
 from threefold.storage.line.carrier import announce
 from threefold.storage.stores.connecting.dialer import Dialer
-from threefold.storage.stores.failures import Failure, not_connected, of_status
+from threefold.storage.stores.failures import RequestFailure, not_connected, of_status
 from threefold.storage.stores.transfer import HELD_UP_MAX_S, Peer
 
 _IDLE_MAX_S: Final = 15.0  # the network may drop an idle connection silently
@@ -66,7 +66,7 @@ class S3BulkCreates:
         self._signed_head = signed_head
         self._idle: list[tuple[float, _Connection]] = []  # each with the time when it became idle, oldest first
 
-    async def create(self, key: str, body: bytes, connect_timeout_s: float) -> Failure | None:
+    async def create(self, key: str, body: bytes, connect_timeout_s: float) -> RequestFailure | None:
         """Create the object. Returns None when it is durable. The caller limits the time by cancelling."""
         loop = asyncio.get_running_loop()
         digest = _digests[id(body)] = _digests.get(id(body)) or _Digest(body)
@@ -83,7 +83,7 @@ class S3BulkCreates:
             connection.close()
         return failure
 
-    async def _open(self, connection: _Connection, seconds: float) -> Failure | None:
+    async def _open(self, connection: _Connection, seconds: float) -> RequestFailure | None:
         """Connect to the store within ``seconds`` and the delay of the line, and return None on success."""
         try:
             async with self._peer.limit(seconds), self._dialer.pooled() as line:
@@ -92,7 +92,7 @@ class S3BulkCreates:
         except OSError as error:  # TimeoutError and ssl.SSLError are of this kind
             return not_connected(error)
 
-    async def _run(self, connection: _Connection, step: Callable[[], Failure | None]) -> Failure | None:
+    async def _run(self, connection: _Connection, step: Callable[[], RequestFailure | None]) -> RequestFailure | None:
         """Run a blocking ``step`` on the connection in a thread. A cancellation or exception closes the connection."""
         running = in_own_thread(step)
         try:
@@ -147,7 +147,7 @@ class _Connection:
         stream.settimeout(None)
         self._stream = stream
 
-    def request(self, head: bytes, body: bytes) -> Failure | None:
+    def request(self, head: bytes, body: bytes) -> RequestFailure | None:
         """Send one HTTP request, wait for its complete response, and return None if it succeeded.
 
         Afterwards, ``reusable`` says whether the connection can take another request.
@@ -162,11 +162,11 @@ class _Connection:
                 sent = self._send_body(stream, body, responses)
             (failure, keep_alive), *others = responses.read(stream)
         except OSError:
-            return Failure("closed the connection early")
+            return RequestFailure("closed the connection early")
         except (httptools.HttpParserError, httptools.HttpParserUpgrade):
-            return Failure("sent an incomplete response")
+            return RequestFailure("sent an incomplete response")
         if others or (failure is None and not sent):
-            return Failure("sent an unexpected response")
+            return RequestFailure("sent an unexpected response")
         if failure is not None:
             discard_on_close(stream)
         self.reusable = keep_alive and failure is None
@@ -219,9 +219,9 @@ class _Responses:
     def __init__(self) -> None:
         self._parser: Any = httptools.HttpResponseParser(self)
         self._body = b""
-        self._complete: list[tuple[Failure | None, bool]] = []
+        self._complete: list[tuple[RequestFailure | None, bool]] = []
 
-    def read(self, stream: socket.socket) -> list[tuple[Failure | None, bool]]:
+    def read(self, stream: socket.socket) -> list[tuple[RequestFailure | None, bool]]:
         """Wait for a complete HTTP response, and return all responses that have arrived by then.
 
         Each is a pair of its failure, or None for a success, and whether the connection stays open.

@@ -17,7 +17,7 @@ from urllib.parse import quote, urlsplit
 from threefold.kernel.clock import Clock
 from threefold.kernel.protocols import frames
 from threefold.kernel.protocols.sigv4 import Signer
-from threefold.storage.stores.failures import Failure
+from threefold.storage.stores.failures import RequestFailure
 from threefold.storage.stores.http_pool import ConnectionPool, Outcome
 
 _UNQUOTED: Final = re.compile(r"[A-Za-z0-9/\-._~]*", re.ASCII)  # keys that need no percent-encoding
@@ -47,11 +47,13 @@ class DirectS3:
         self._path = f"/{bucket}/"
         self._signer = Signer(urlsplit(endpoint).netloc, region, access_key_id, secret_access_key)
 
-    async def create(self, key: str, body: bytes, seconds: float) -> Failure | None:
+    async def create(self, key: str, body: bytes, seconds: float) -> RequestFailure | None:
         """Create the object, unless it exists. Returns None when it is durable."""
         return _failure(await self.pool.send(self._create_head(key, body), body, seconds, urgent=True))
 
-    def create_nowait(self, key: str, body: bytes, seconds: float, callback: Callable[[Failure | None], None]) -> bool:
+    def create_nowait(
+        self, key: str, body: bytes, seconds: float, callback: Callable[[RequestFailure | None], None]
+    ) -> bool:
         """Start a create on an idle connection, without a task. Returns False if no connection is idle.
 
         ``callback`` receives the result later: None when the object is durable, or else the failure.
@@ -61,12 +63,12 @@ class DirectS3:
         self.pool.send_nowait(self._create_head(key, body), body, seconds, lambda outcome: callback(_failure(outcome)))
         return True
 
-    async def write(self, key: str, body: bytes, seconds: float) -> Failure | None:
+    async def write(self, key: str, body: bytes, seconds: float) -> RequestFailure | None:
         """Create or overwrite the object."""
         head = self._put_head(key, len(body), sha256(body).hexdigest(), {})
         return _failure(await self.pool.send(head, body, seconds))
 
-    async def read(self, key: str, seconds: float) -> bytes | Failure:
+    async def read(self, key: str, seconds: float) -> bytes | RequestFailure:
         """Read the whole object."""
         path = self._path_of(key)
         signed = self._signed_lines("GET", path, "", _EMPTY_DIGEST, {})
@@ -115,6 +117,6 @@ class DirectS3:
         return "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
 
 
-def _failure(outcome: Outcome) -> Failure | None:
+def _failure(outcome: Outcome) -> RequestFailure | None:
     """Return the failure of a request whose response body is not needed, or None if it succeeded."""
-    return outcome if isinstance(outcome, Failure) else None
+    return outcome if isinstance(outcome, RequestFailure) else None

@@ -19,15 +19,23 @@ from typing import Final
 from urllib.parse import quote, urlsplit
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.network.http_client import Fault, NoAnswer, NotSent, Reading, Request, Response, send
+from threefold.kernel.network.http_client import (
+    HttpRequest,
+    NoAnswer,
+    NotSent,
+    RequestFault,
+    Response,
+    ResponseReading,
+    send,
+)
 from threefold.kernel.protocols.sigv4 import Signer
-from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
+from threefold.storage.stores.failures import SILENT, RequestFailure, not_connected, of_status
 from threefold.storage.stores.transfer import NO_LIMIT_S, Peer, any_download, sending
 
 _UNTIL: Final = re.compile(r"<RetainUntilDate>([^<]{10,40})</RetainUntilDate>")
 _MAX_BODY_BYTES: Final = 65536
 _NO_LOCK_CODES: Final = {"NoSuchObjectLockConfiguration", "ObjectLockConfigurationNotFoundError"}
-_REASONS: Final = {Fault.TIMEOUT: SILENT, Fault.CLOSED: "closed the connection early"}
+_REASONS: Final = {RequestFault.TIMEOUT: SILENT, RequestFault.CLOSED: "closed the connection early"}
 
 
 class S3Locks:
@@ -59,7 +67,7 @@ class S3Locks:
     def clock(self) -> Clock:
         return self._clock
 
-    async def create(self, key: str, body: bytes, until: datetime, seconds: float) -> Failure | None:
+    async def create(self, key: str, body: bytes, until: datetime, seconds: float) -> RequestFailure | None:
         """Create the object if it does not exist, with a lock that starts at creation."""
         headers = {
             "if-none-match": "*",
@@ -68,21 +76,21 @@ class S3Locks:
         }
         return _failure(await self.send("PUT", key, "", headers, body, seconds))
 
-    async def version(self, key: str, seconds: float) -> str | Failure:
+    async def version(self, key: str, seconds: float) -> str | RequestFailure:
         """Return the id of the object's newest version, or "" if the bucket is not versioned."""
         response = await self.send("GET", key, "", {"range": "bytes=0-0"}, b"", seconds)
         found = _failure(response)
-        if isinstance(response, Failure) or (found is not None and not found.past_the_end):
-            return found or Failure("sent an empty response")
+        if isinstance(response, RequestFailure) or (found is not None and not found.past_the_end):
+            return found or RequestFailure("sent an empty response")
         version = response.headers.get("x-amz-version-id", "")
         return "" if version == "null" else version
 
-    async def delete_version(self, key: str, version: str, seconds: float) -> Failure | None:
+    async def delete_version(self, key: str, version: str, seconds: float) -> RequestFailure | None:
         """Delete an object version permanently. Without ``version``, this is a normal delete."""
         query = f"versionId={quote(version, safe='-._~')}" if version else ""
         return _failure(await self.send("DELETE", key, query, {}, b"", seconds))
 
-    async def lock(self, key: str, until: datetime, seconds: float) -> Failure | None:
+    async def lock(self, key: str, until: datetime, seconds: float) -> RequestFailure | None:
         """Set the retention lock of an existing object to end at ``until``. Returns None on success."""
         document = (
             f'<Retention xmlns="http://s3.amazonaws.com/doc/2006-03-01/"><Mode>{self._mode}</Mode>'
@@ -90,7 +98,7 @@ class S3Locks:
         )
         return _failure(await self.send("PUT", key, "retention=", {}, document.encode(), seconds))
 
-    async def locked_until(self, key: str, seconds: float, version: str = "") -> datetime | Failure | None:
+    async def locked_until(self, key: str, seconds: float, version: str = "") -> datetime | RequestFailure | None:
         """Return the time when the retention lock of a version ends, by default that of the current version.
 
         Returns None if the object has no lock, or does not exist.
@@ -98,16 +106,16 @@ class S3Locks:
         query = f"retention=&versionId={quote(version, safe='-._~')}" if version else "retention="
         response = await self.send("GET", key, query, {}, b"", seconds)
         failure = _failure(response)
-        if isinstance(response, Failure) or failure is not None:
+        if isinstance(response, RequestFailure) or failure is not None:
             none = failure is not None and (failure.absent or failure.code in _NO_LOCK_CODES)
             return None if none else failure
         found = _UNTIL.search(response.body.decode(errors="replace"))
         if found is None:
-            return Failure("returned no valid end date for the lock")
+            return RequestFailure("returned no valid end date for the lock")
         try:
             until = datetime.fromisoformat(found[1])
         except ValueError:
-            return Failure("returned no valid end date for the lock")
+            return RequestFailure("returned no valid end date for the lock")
         return until if until.tzinfo is not None else until.replace(tzinfo=UTC)
 
     async def send(
@@ -120,28 +128,30 @@ class S3Locks:
         seconds: float,
         *,
         max_bytes: int = _MAX_BODY_BYTES,
-    ) -> Response | Failure:
+    ) -> Response | RequestFailure:
         """Sign and send one request. ``query`` is in canonical form; an empty ``key`` addresses the bucket."""
         path = self._path + quote(key, safe="/-._~")
         if body:
             headers = {**headers, "content-md5": b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()}
         signed = self._signer.sign(method, path, query, headers, hashlib.sha256(body).hexdigest(), self._clock.now())
-        request = Request(method, f"{self._origin}{path}?{query}", signed, body, max_bytes, Reading.TO_END, self._tls)
+        request = HttpRequest(
+            method, f"{self._origin}{path}?{query}", signed, body, max_bytes, ResponseReading.TO_END, self._tls
+        )
         carrier = any_download if max_bytes > _MAX_BODY_BYTES else sending(len(body))
         try:
             async with self._peer.limit(seconds, carrier, len(body)):
                 return await send(request, NO_LIMIT_S)
         except TimeoutError:
-            return Failure(SILENT)
+            return RequestFailure(SILENT)
         except NotSent as error:
             return not_connected(error.cause or OSError())
         except NoAnswer as error:
-            return Failure(_REASONS.get(error.fault, "sent an incomplete response"))
+            return RequestFailure(_REASONS.get(error.fault, "sent an incomplete response"))
 
 
-def _failure(response: Response | Failure) -> Failure | None:
+def _failure(response: Response | RequestFailure) -> RequestFailure | None:
     """Return the failure of a request, including an HTTP error status, or None if the request succeeded."""
-    if isinstance(response, Failure):
+    if isinstance(response, RequestFailure):
         return response
     return None if response.status < 300 else of_status(response.status, response.body.decode(errors="replace"))
 

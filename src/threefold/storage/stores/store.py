@@ -85,7 +85,7 @@ class Trouble(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Obstacle:
+class UnusablePath:
     """A file or folder that a store cannot use. ``path`` is that on its server."""
 
     path: str
@@ -223,10 +223,10 @@ def damage_without_quorum(key: str, damaged_on: Iterable[str]) -> str:
     return f"{key} is damaged on {' and '.join(sorted(damaged_on))}, and too few other stores answer"
 
 
-async def obstacles_of(store: ObjectStore) -> Sequence[Obstacle] | Unknown:
+async def obstacles_of(store: ObjectStore) -> Sequence[UnusablePath] | Unknown:
     """Return the entries of its folder that a store cannot use. Only an SFTP store can have any."""
     inspect = getattr(store, "obstacles", None)
-    found: Sequence[Obstacle] | Unknown = await inspect() if inspect else ()
+    found: Sequence[UnusablePath] | Unknown = await inspect() if inspect else ()
     return found
 
 

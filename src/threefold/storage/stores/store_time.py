@@ -12,7 +12,7 @@ from email.utils import parsedate_to_datetime
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.network.http_client import Request, Response, send
+from threefold.kernel.network.http_client import HttpRequest, Response, send
 from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, location_of
 from threefold.storage.stores.clients import trusted
 
@@ -38,7 +38,7 @@ async def _seconds_ahead_of(config: StoreConfig, clock: Clock) -> float | None:
         return None
     try:
         tls = trusted(config) if url.startswith("https:") else None
-        answer = await send(Request("GET", url, tls=tls, proxy=asks_through_proxy(config)), config.log_timeout)
+        answer = await send(HttpRequest("GET", url, tls=tls, proxy=asks_through_proxy(config)), config.log_timeout)
     except ThreefoldError:
         return None
     theirs = date_of(answer)

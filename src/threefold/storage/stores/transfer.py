@@ -23,7 +23,7 @@ from math import inf
 from typing import Final
 
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.connections import CONNECTIONS, Connection, seconds_since
+from threefold.storage.stores.connections import CONNECTIONS, ObservedConnection, seconds_since
 
 LOOK_INTERVAL_S: Final = 0.5
 WATCH_AFTER_S: Final = 3.0
@@ -40,7 +40,7 @@ _PROXY_BYTES_PER_S: Final = 32 << 10
 
 # Finds a request among the connections to its server. It gets a connection and the age of the request. It returns when
 # the request has last made progress there, or None if the request cannot be on that connection.
-Carrier = Callable[[Connection, float], float | None]
+Carrier = Callable[[ObservedConnection, float], float | None]
 
 
 _FIRST_HANDSHAKE_S: Final = 5.0  # until one has ended, a new process cannot tell a deep queue from lost stores
@@ -52,7 +52,7 @@ def on_socket(inode: int) -> Carrier:
     return lambda connection, _: connection.moved_at if connection.inode == inode else None
 
 
-def any_upload(connection: Connection, age_s: float) -> float | None:
+def any_upload(connection: ObservedConnection, age_s: float) -> float | None:
     """Find an upload whose connection is unknown: that has received nothing since its handshake.
 
     Other uploads that began at about the same time count too. So a stalled one is late only after these have ended.
@@ -60,13 +60,13 @@ def any_upload(connection: Connection, age_s: float) -> float | None:
     return connection.uploaded_at if connection.info.last_data_recv / 1e3 > age_s - HELD_UP_MAX_S else None
 
 
-def any_download(connection: Connection, age_s: float) -> float | None:
+def any_download(connection: ObservedConnection, age_s: float) -> float | None:
     """Find a download whose connection is unknown: that has sent nothing since the request."""
     request_s = 2 * LOOK_INTERVAL_S + CONNECTIONS.allowance_s()
     return connection.downloaded_at if connection.info.last_data_sent / 1e3 > age_s - request_s else None
 
 
-def any_small(_connection: Connection, _age_s: float) -> float:
+def any_small(_connection: ObservedConnection, _age_s: float) -> float:
     """Find a small request or a handshake, which can be on any connection, and whose only progress is its end."""
     return -inf
 

@@ -21,9 +21,9 @@ from threefold.kernel.network.http_client import Response
 from threefold.storage.kinds import leads_to_objects
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
-from threefold.storage.stores.failures import NO_STORE, Failure, of_status
-from threefold.storage.stores.keeping import Rule, kept_days, parse_rules
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.failures import NO_STORE, RequestFailure, of_status
+from threefold.storage.stores.keeping import LifecycleRule, kept_days, parse_rules
+from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.s3_lock import S3Locks
 
 T = TypeVar("T")
@@ -51,7 +51,7 @@ class NoVersions(Unavailable, kind="Unavailable"):
 class RequestFailed(Unavailable, kind="Unavailable"):
     """A request about versions has failed, and is not retried any further. ``failure`` is its last answer."""
 
-    def __init__(self, store: str, permission: str, failure: Failure) -> None:
+    def __init__(self, store: str, permission: str, failure: RequestFailure) -> None:
         """Build the message for ``failure``. If access was denied, it names ``permission`` as the missing one."""
         if failure.code == "AccessDenied":
             hint = f"allow {permission}, or use an administrator's access key (docs/howto/stores/aws-s3.md)"
@@ -78,7 +78,7 @@ class RequestFailed(Unavailable, kind="Unavailable"):
 
 
 @dataclass(slots=True)
-class Folder:
+class BucketFolder:
     """The objects and the subfolders directly below a prefix of a bucket, sorted by key.
 
     The names in ``folders`` are whole prefixes, and end with "/".
@@ -116,16 +116,16 @@ class BucketVersions:
         self._timeout_s = config.bulk_timeout
         self._pauses_s = _PAUSES_S if retries else ()
 
-    async def folder(self, prefix: str, *, after: str = "") -> Folder:
+    async def folder(self, prefix: str, *, after: str = "") -> BucketFolder:
         """List the versions of the keys that begin with ``prefix`` and sort after ``after``, up to the next "/".
 
         Deeper keys appear only as the names of their folders. Raises NoVersions if the store keeps no versions.
         """
-        whole = Folder()
+        whole = BucketFolder()
         async for part in self._parts(prefix, after):
             whole.histories += part.histories
             whole.folders += part.folders
-        return Folder(sorted(whole.histories, key=lambda each: each[0].key), sorted(set(whole.folders)))
+        return BucketFolder(sorted(whole.histories, key=lambda each: each[0].key), sorted(set(whole.folders)))
 
     async def walk(
         self, prefix: str, *, after: str = "", skipped: Callable[[str], bool] = lambda _: False
@@ -152,9 +152,9 @@ class BucketVersions:
                     async for history in self.walk(key, skipped=skipped):
                         yield history
 
-    async def _parts(self, prefix: str, after: str) -> AsyncIterator[Folder]:
+    async def _parts(self, prefix: str, after: str) -> AsyncIterator[BucketFolder]:
         """Yield a folder page by page. The last key of a page waits for the next one, which can have more of it."""
-        versions: dict[str, dict[str, Version]] = {}
+        versions: dict[str, dict[str, ObjectVersion]] = {}
         markers = {"key-marker": self._root + after} if after else {}
         while True:
             page = await self._page(prefix, markers)
@@ -163,11 +163,11 @@ class BucketVersions:
             folders = [each.removeprefix(self._root) for each in page.folders()]
             following = page.next_markers()
             if following is not None and (not following or following == markers):
-                raise self._failed("s3:ListBucketVersions", Failure("does not continue its listing of versions"))
+                raise self._failed("s3:ListBucketVersions", RequestFailure("does not continue its listing of versions"))
 
             last = max([*versions, *folders], default="") if following else ""
             complete = [list(versions.pop(key).values()) for key in sorted(versions) if key != last]
-            yield Folder([_oldest_first(each) for each in complete if each[0].key > after], folders)
+            yield BucketFolder([_oldest_first(each) for each in complete if each[0].key > after], folders)
             if following is None:
                 return
             markers = following
@@ -202,36 +202,36 @@ class BucketVersions:
         else:
             raise NoVersions("it has no versions of these objects")
 
-        async def request() -> tuple[Rule, ...] | Failure:
+        async def request() -> tuple[LifecycleRule, ...] | RequestFailure:
             """Try once to read the rules. A key that may not read them learns no limit."""
             answer = await self._send("GET", None, "lifecycle=", {}, max_bytes=_MAX_PAGE_BYTES)
-            if isinstance(answer, Failure):
+            if isinstance(answer, RequestFailure):
                 return () if answer.status in _FINAL_STATUSES else answer
             return parse_rules(answer.body, with_disabled=with_disabled) or ()
 
         days = kept_days(await self._repeat("s3:GetLifecycleConfiguration", request), self._root)
         return None if days is None else self._client.clock.now() - timedelta(days=days)
 
-    async def read(self, version: Version, *, start: int = 0, length: int | None = None) -> bytes:
+    async def read(self, version: ObjectVersion, *, start: int = 0, length: int | None = None) -> bytes:
         """Read a version, or up to ``length`` bytes of it from ``start``."""
         size = version.size - start if length is None else min(length, version.size - start)
         if size <= 0:
             return b""
         headers = {} if size == version.size else {"range": f"bytes={start}-{start + size - 1}"}
 
-        async def request() -> bytes | Failure:
+        async def request() -> bytes | RequestFailure:
             """Try once to read the version. A body that is too short counts as a failure."""
             query = _query({"versionId": version.id})
             answer = await self._send("GET", version.key, query, headers, max_bytes=size)
-            if isinstance(answer, Failure):
+            if isinstance(answer, RequestFailure):
                 return answer
             if start and answer.status != 206:
-                return Failure("ignores the range of a read")
-            return answer.body[:size] if len(answer.body) >= size else Failure("sent an incomplete response")
+                return RequestFailure("ignores the range of a read")
+            return answer.body[:size] if len(answer.body) >= size else RequestFailure("sent an incomplete response")
 
         return await self._repeat("s3:GetObjectVersion", request)
 
-    async def is_locked(self, version: Version) -> bool:
+    async def is_locked(self, version: ObjectVersion) -> bool:
         """Return whether a retention lock protects this version now."""
         key = self._root + version.key
         until = await self._repeat(
@@ -281,42 +281,42 @@ class BucketVersions:
         terms = {"versions": "", "prefix": self._root + prefix, "delimiter": "/", "encoding-type": "url"}
         query = _query(terms | {"max-keys": str(PAGE_VERSIONS)} | markers)
 
-        async def request() -> _Page | Failure:
+        async def request() -> _Page | RequestFailure:
             """Try once to fetch and parse the page. Raises NoVersions if the store cannot list versions."""
             answer = await self._send("GET", None, query, {}, max_bytes=_MAX_PAGE_BYTES)
-            if isinstance(answer, Failure) and answer.status == 501:
+            if isinstance(answer, RequestFailure) and answer.status == 501:
                 raise NoVersions("it keeps no versions, so a delete of a locked object fails and hides nothing")
-            return answer if isinstance(answer, Failure) else _Page.parse(answer.body)
+            return answer if isinstance(answer, RequestFailure) else _Page.parse(answer.body)
 
         return await self._repeat("s3:ListBucketVersions", request)
 
     async def _send(
         self, method: str, key: str | None, query: str, headers: dict[str, str], body: bytes = b"", max_bytes: int = 0
-    ) -> Response | Failure:
+    ) -> Response | RequestFailure:
         """Send one signed request, and return the response, or a Failure if its status is an error.
 
         A ``key`` of None addresses the bucket.
         """
         path, limit = "" if key is None else self._root + key, max(max_bytes, _MAX_ERROR_BYTES)
         answer = await self._client.send(method, path, query, headers, body, self._timeout_s, max_bytes=limit)
-        if isinstance(answer, Failure) or answer.accepted:
+        if isinstance(answer, RequestFailure) or answer.accepted:
             return answer
         return of_status(answer.status, answer.body.decode(errors="replace"))
 
-    async def _repeat(self, permission: str, request: Callable[[], Awaitable[T | Failure]]) -> T:
+    async def _repeat(self, permission: str, request: Callable[[], Awaitable[T | RequestFailure]]) -> T:
         """Repeat ``request`` after short pauses until it succeeds, and return its result.
 
         Raises RequestFailed after the last attempt, or at once for a status that a retry would not change.
         ``permission`` is the S3 permission that the request needs, which the error names if access is denied.
         """
         pauses = list(self._pauses_s)
-        while isinstance(answer := await request(), Failure):
+        while isinstance(answer := await request(), RequestFailure):
             if not pauses or answer.status in _FINAL_STATUSES:
                 raise self._failed(permission, answer)
             await self._client.clock.sleep(pauses.pop(0))
         return answer
 
-    def _failed(self, permission: str, failure: Failure) -> RequestFailed:
+    def _failed(self, permission: str, failure: RequestFailure) -> RequestFailed:
         """Build the error for a request that is not retried again, and that needs the S3 ``permission``."""
         return RequestFailed(self.name, permission, failure)
 
@@ -330,7 +330,7 @@ class _Page:
         self._encoded = root.findtext("{*}EncodingType") == "url"
 
     @classmethod
-    def parse(cls, body: bytes) -> _Page | Failure:
+    def parse(cls, body: bytes) -> _Page | RequestFailure:
         """Parse the XML of a listing of versions.
 
         Returns a Failure if the listing or one of its versions is invalid.
@@ -342,15 +342,15 @@ class _Page:
                 return page
         except (ET.ParseError, ValueError):
             pass
-        return Failure("sent an invalid listing of versions", hint=NO_STORE)
+        return RequestFailure("sent an invalid listing of versions", hint=NO_STORE)
 
-    def versions(self, prefix: str) -> Iterator[Version]:
+    def versions(self, prefix: str) -> Iterator[ObjectVersion]:
         """Yield the versions and delete markers of this page, with ``prefix`` removed from their keys."""
         for each in self._root:
             kind = each.tag.rpartition("}")[2]
             if kind in {"Version", "DeleteMarker"}:
                 at = datetime.fromisoformat(each.findtext("{*}LastModified", ""))
-                yield Version(
+                yield ObjectVersion(
                     key=self._key(each, "Key").removeprefix(prefix),
                     id=each.findtext("{*}VersionId") or "null",
                     at=at if at.tzinfo else at.replace(tzinfo=UTC),
@@ -379,7 +379,7 @@ class _Page:
         return unquote_plus(text) if self._encoded else text
 
 
-def _oldest_first(listed: list[Version]) -> History:
+def _oldest_first(listed: list[ObjectVersion]) -> History:
     """Sort the versions of one key by their age, with the current version last.
 
     The listing has the newest version first, and that order decides between versions of the same second.

@@ -48,7 +48,7 @@ _KNOWN_SNAPSHOTS: Final = 2  # unchanged chunks are in the newest snapshots, so 
 
 
 @dataclass(frozen=True, slots=True)
-class Catalogue:
+class SnapshotCatalogue:
     """The list of all snapshots, oldest first, each with its newest readable revision (vault/revisions.py).
 
     ``found_on`` names, for the id of each snapshot or revision, the stores that list it.
@@ -92,7 +92,7 @@ class Vault:
         self._opener = packs.PackOpener(keyring)
         self._namer = ChunkNamer(keyring)
 
-    async def catalogue(self) -> Catalogue:
+    async def catalogue(self) -> SnapshotCatalogue:
         """List all snapshots. Raises Unavailable if no store answers."""
         (found_on, notes), records = await asyncio.gather(
             self._listed(manifests.PREFIX), read_copy_records(self.stores, self.keyring)
@@ -114,7 +114,7 @@ class Vault:
         # An id has the start in whole seconds, and then random digits.
         oldest_first = sorted(latest.values(), key=lambda each: (each.id.partition("-")[0], each.stopped))
         unanswered = tuple(snapshot for snapshot in lost if isinstance(damaged[snapshot], Unavailable))
-        return Catalogue(tuple(oldest_first), where, lost, tuple(notes), unanswered, records)
+        return SnapshotCatalogue(tuple(oldest_first), where, lost, tuple(notes), unanswered, records)
 
     async def manifest(self, snapshot: str) -> Manifest:
         """Read the manifest of the snapshot or revision with exactly this id. Raises NotFound, Damaged, Unavailable."""

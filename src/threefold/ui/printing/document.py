@@ -15,14 +15,14 @@ class Paragraph:
 
 
 @dataclass(frozen=True, slots=True)
-class Facts:
+class FactList:
     """Pairs of a label and a value."""
 
     pairs: tuple[tuple[str, str], ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class DocumentTable:
     """A table in a printable document. ``empty`` is the sentence that replaces a table without rows."""
 
     columns: tuple[str, ...]
@@ -41,11 +41,11 @@ class Subheading:
     title: str
 
 
-Block = Paragraph | Facts | Table | Subheading
+Block = Paragraph | FactList | DocumentTable | Subheading
 
 
 @dataclass(frozen=True, slots=True)
-class Section:
+class DocumentSection:
     title: str
     blocks: tuple[Block, ...]
 
@@ -56,7 +56,7 @@ class Document:
 
     title: str
     subtitle: str
-    sections: tuple[Section, ...]
+    sections: tuple[DocumentSection, ...]
     footer: str = ""
 
     def as_record(self) -> dict[str, Any]:
@@ -66,7 +66,9 @@ class Document:
     @classmethod
     def from_record(cls, record: Mapping[str, Any]) -> Document:
         """Build a document from its JSON form. Raises KeyError or TypeError for an invalid record."""
-        sections = tuple(Section(each["title"], tuple(map(_block, each["blocks"]))) for each in record["sections"])
+        sections = tuple(
+            DocumentSection(each["title"], tuple(map(_block, each["blocks"]))) for each in record["sections"]
+        )
         return cls(record["title"], record["subtitle"], sections, record["footer"])
 
 
@@ -74,7 +76,7 @@ def _block(record: Mapping[str, Any]) -> Block:
     if "text" in record:
         return Paragraph(record["text"])
     if "pairs" in record:
-        return Facts(tuple((label, value) for label, value in record["pairs"]))
+        return FactList(tuple((label, value) for label, value in record["pairs"]))
     if "columns" in record:
-        return Table(tuple(record["columns"]), tuple(map(tuple, record["rows"])), record["empty"])
+        return DocumentTable(tuple(record["columns"]), tuple(map(tuple, record["rows"])), record["empty"])
     return Subheading(record["title"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from html import escape
 
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Table
+from threefold.ui.printing.document import Block, Document, DocumentSection, DocumentTable, FactList, Paragraph
 
 _MIN_SECTIONS_FOR_CONTENTS = 5
 _MAX_SHORT_CELL = 12
@@ -79,7 +79,7 @@ def _sections(document: Document) -> str:
     return "".join(_section(section, number) for number, section in enumerate(document.sections, 1))
 
 
-def _section(section: Section, number: int) -> str:
+def _section(section: DocumentSection, number: int) -> str:
     blocks = "\n".join(map(_block, section.blocks))
     return f'<section id="section-{number}">\n<h2 dir="auto">{_text(section.title)}</h2>\n{blocks}\n</section>\n'
 
@@ -87,15 +87,15 @@ def _section(section: Section, number: int) -> str:
 def _block(block: Block) -> str:
     if isinstance(block, Paragraph):
         return f'<p dir="auto">{_text(block.text)}</p>'
-    if isinstance(block, Facts):
+    if isinstance(block, FactList):
         pairs = "".join(f'<dt>{_text(label)}</dt><dd dir="auto">{_text(value)}</dd>' for label, value in block.pairs)
         return f"<dl>{pairs}</dl>" if pairs else ""
-    if isinstance(block, Table):
+    if isinstance(block, DocumentTable):
         return _table(block)
     return f'<h3 dir="auto">{_text(block.title)}</h3>'
 
 
-def _table(table: Table) -> str:
+def _table(table: DocumentTable) -> str:
     if not table.rows:
         return f'<p class="empty">{_text(table.empty)}</p>'
     columns, rows = table.rectangular()

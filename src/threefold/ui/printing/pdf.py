@@ -12,8 +12,8 @@ from io import BytesIO
 
 from reportlab.pdfgen.canvas import Canvas
 
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Table
-from threefold.ui.printing.typesetter import Fonts, Line, Style, Typesetter, system_fonts
+from threefold.ui.printing.document import Block, Document, DocumentSection, DocumentTable, FactList, Paragraph
+from threefold.ui.printing.typesetter import Fonts, Style, TypesetLine, Typesetter, system_fonts
 
 PAGE_WIDTH, PAGE_HEIGHT, MARGIN = 595.28, 841.89, 50.0
 WIDTH = PAGE_WIDTH - 2 * MARGIN
@@ -31,13 +31,13 @@ _MAX_REPEATED_HEADER = 120.0
 _MAX_UNBROKEN_WORD = 95.0
 _MAX_MOVED_HEADINGS = 200.0
 
-Cells = Sequence[Sequence[Line]]
+Cells = Sequence[Sequence[TypesetLine]]
 
 _FONTS_IN_USE = threading.Lock()  # reportlab's fonts are global, and not thread-safe
 
 
 @dataclass
-class Page:
+class PdfPage:
     """The positioned contents of one PDF page.
 
     Each of ``boxes`` is left, top, width, height and colour. Each of ``lines`` is left, top and text. Each of
@@ -45,13 +45,13 @@ class Page:
     """
 
     boxes: list[tuple[float, float, float, float, str]] = field(default_factory=list)
-    lines: list[tuple[float, float, Line]] = field(default_factory=list)
+    lines: list[tuple[float, float, TypesetLine]] = field(default_factory=list)
     bookmarks: list[tuple[float, str]] = field(default_factory=list)
 
-    def cut(self, start: float) -> Page:
+    def cut(self, start: float) -> PdfPage:
         """Move everything from ``start`` on to the top of a new page."""
         up = start - MARGIN
-        rest = Page(
+        rest = PdfPage(
             [(box[0], box[1] - up, *box[2:]) for box in self.boxes if box[1] >= start],
             [(left, top - up, line) for left, top, line in self.lines if top >= start],
             [(top - up, title) for top, title in self.bookmarks if top >= start],
@@ -62,7 +62,7 @@ class Page:
         return rest
 
 
-def lay_out(document: Document, typesetter: Typesetter, warnings: Sequence[str] = ()) -> list[Page]:
+def lay_out(document: Document, typesetter: Typesetter, warnings: Sequence[str] = ()) -> list[PdfPage]:
     """Distribute a document over PDF pages. ``warnings`` are printed below the title."""
     layout = _Layout(typesetter)
     layout.text(document.title, _TITLE)
@@ -79,12 +79,12 @@ def lay_out(document: Document, typesetter: Typesetter, warnings: Sequence[str] 
 class _Layout:
     def __init__(self, typesetter: Typesetter) -> None:
         self._typesetter = typesetter
-        self.pages = [Page()]
+        self.pages = [PdfPage()]
         self._top = MARGIN
         self._header: Cells = ()  # of the table that is being placed
         self._headings_top: float | None = None  # of the headings that nothing follows yet
 
-    def section(self, section: Section) -> None:
+    def section(self, section: DocumentSection) -> None:
         self._top += 14
         self._begin_heading(_HEADING)
         self.pages[-1].bookmarks.append((self._top, section.title))
@@ -117,12 +117,12 @@ class _Layout:
     def _block(self, block: Block) -> None:
         if isinstance(block, Paragraph):
             self.text(block.text, _BODY)
-        elif isinstance(block, Facts):
+        elif isinstance(block, FactList):
             widths = (_LABEL_WIDTH, WIDTH - _LABEL_WIDTH)
             for pair in block.pairs:
                 self._row(self._cells(pair, (_LABEL, _BODY), widths), widths)
             self._top += 8
-        elif isinstance(block, Table):
+        elif isinstance(block, DocumentTable):
             self._table(block)
         else:
             self._top += 5
@@ -134,7 +134,7 @@ class _Layout:
         if self._headings_top is None:
             self._headings_top = self._top
 
-    def _table(self, table: Table) -> None:
+    def _table(self, table: DocumentTable) -> None:
         columns, rows = table.rectangular()
         if not rows or not columns:
             self.text(table.empty, _LABEL)
@@ -205,7 +205,7 @@ class _Layout:
             return False
         start = self._headings_top
         if start is None or self._top - start > _MAX_MOVED_HEADINGS:
-            self.pages.append(Page())
+            self.pages.append(PdfPage())
             self._top, self._headings_top = MARGIN, None
         else:  # headings stay with what follows them
             self.pages.append(self.pages[-1].cut(start))
@@ -239,7 +239,7 @@ def to_pdf(document: Document, fonts: Fonts | None = None) -> bytes:
         return output.getvalue()
 
 
-def _draw(canvas: Canvas, page: Page) -> None:
+def _draw(canvas: Canvas, page: PdfPage) -> None:
     for left, top, width, height, colour in page.boxes:
         canvas.setFillColor(colour)
         canvas.rect(left, PAGE_HEIGHT - top - height, width, height, stroke=0, fill=1)

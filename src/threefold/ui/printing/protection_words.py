@@ -14,7 +14,7 @@ from typing import Final
 
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import sentence
-from threefold.ui.printing.document import Document, Paragraph, Section, Table
+from threefold.ui.printing.document import Document, DocumentSection, DocumentTable, Paragraph
 
 _TITLE: Final = "Findings"
 
@@ -29,7 +29,7 @@ class Level(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class StatusReason:
     """A reason that `threefold status` gives, in its words. Only administrators see it."""
 
     text: str
@@ -37,7 +37,7 @@ class Fault:
 
 
 @dataclass(frozen=True, slots=True)
-class Drills:
+class DrillVerdict:
     """What the drills say about the protection.
 
     ``passed_at`` is when the newest passed drill began, or None if none has passed. ``faults`` reports a failed or
@@ -45,7 +45,7 @@ class Drills:
     """
 
     passed_at: datetime | None = None
-    faults: tuple[Fault, ...] = ()
+    faults: tuple[StatusReason, ...] = ()
 
 
 WORDS: Final = {
@@ -71,7 +71,7 @@ _SEVERITIES: Final = {
 }
 
 
-def measured_findings(level: Level, faults: Sequence[Fault], drills: Drills | None) -> list[Finding]:
+def measured_findings(level: Level, faults: Sequence[StatusReason], drills: DrillVerdict | None) -> list[Finding]:
     """List what is wrong with the protection and the drills. ``faults`` has the most severe first.
 
     A finding's text is for all readers of the plan. Its remedy gives administrators the details and the command.
@@ -81,9 +81,9 @@ def measured_findings(level: Level, faults: Sequence[Fault], drills: Drills | No
     return [*(() if only_drills else _protection(level, others)), *_drills(drills)]
 
 
-def _protection(level: Level, faults: Sequence[Fault]) -> Iterator[Finding]:
+def _protection(level: Level, faults: Sequence[StatusReason]) -> Iterator[Finding]:
     if level is not Level.PROTECTED:
-        cause = faults[0] if faults else Fault("", "threefold status")
+        cause = faults[0] if faults else StatusReason("", "threefold status")
         yield Finding(
             "protection",
             _SEVERITIES[level],
@@ -92,7 +92,7 @@ def _protection(level: Level, faults: Sequence[Fault]) -> Iterator[Finding]:
         )
 
 
-def _drills(drills: Drills | None) -> Iterator[Finding]:
+def _drills(drills: DrillVerdict | None) -> Iterator[Finding]:
     if drills is None:
         yield Finding("drill-unknown", Severity.WARNING, "The result of the last drill is unknown.")
     elif drills.faults:
@@ -103,18 +103,20 @@ def _drills(drills: Drills | None) -> Iterator[Finding]:
         )
 
 
-def _hint(fault: Fault) -> str:
+def _hint(fault: StatusReason) -> str:
     return fault.hint and f"Hint: {fault.hint}"
 
 
-def findings_section(findings: Sequence[str]) -> Section:
-    return Section(_TITLE, (Table(("Finding",), tuple((text,) for text in findings), "The plan has no findings."),))
+def findings_section(findings: Sequence[str]) -> DocumentSection:
+    return DocumentSection(
+        _TITLE, (DocumentTable(("Finding",), tuple((text,) for text in findings), "The plan has no findings."),)
+    )
 
 
 def with_measured(document: Document, measured: Sequence[str], at: datetime) -> Document:
     own = [block for section in document.sections if section.title == _TITLE for block in section.blocks]
-    written = [row[0] for block in own if isinstance(block, Table) for row in block.rows]
+    written = [row[0] for block in own if isinstance(block, DocumentTable) for row in block.rows]
     when = f"{at.astimezone(UTC):%-d %b %Y, %H:%M:%S} UTC"
     note = Paragraph(f"The protection and the last drill are stated as of {when}. They may have changed since.")
-    findings = Section(_TITLE, (*findings_section([*measured, *written]).blocks, note))
+    findings = DocumentSection(_TITLE, (*findings_section([*measured, *written]).blocks, note))
     return replace(document, sections=(*(each for each in document.sections if each.title != _TITLE), findings))

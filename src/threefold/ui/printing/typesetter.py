@@ -125,7 +125,7 @@ class Style:
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class TypesetLine:
     """One typeset line of text.
 
     ``runs`` holds pairs of a font's name and text, from left to right. ``indent`` is from the left edge, in points.
@@ -166,7 +166,7 @@ class Typesetter:
     def width(self, text: str, style: Style) -> float:
         return style.size * sum(self._advance(each, style.bold) for each in text)
 
-    def lines(self, text: str, style: Style, width: float) -> list[Line]:
+    def lines(self, text: str, style: Style, width: float) -> list[TypesetLine]:
         """At least one line. Line breaks are kept, and a word that is wider than ``width`` is broken."""
         found = []
         for paragraph in unicodedata.normalize("NFC", text).expandtabs(4).splitlines() or [""]:
@@ -174,7 +174,7 @@ class Typesetter:
             for line in self._wrap(paragraph, style, width):
                 visual = self._visual(line, right_to_left)
                 indent = max(0, width - self.width(visual, style)) if right_to_left else 0
-                found.append(Line(self._runs(visual, style.bold), style, indent))
+                found.append(TypesetLine(self._runs(visual, style.bold), style, indent))
         return found
 
     def _wrap(self, paragraph: str, style: Style, width: float) -> Iterator[str]:

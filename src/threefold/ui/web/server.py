@@ -87,7 +87,7 @@ def url_of(listener: socket.socket) -> str:
     return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
 
-class Traffic(ServerState):
+class ServerTraffic(ServerState):
     """The connections and requests of a server, as uvicorn counts them, and whether the server was asked to stop."""
 
     is_stopping = False
@@ -115,7 +115,7 @@ class _Server(uvicorn.Server):
                 **options,
             )
         )
-        self.server_state: Traffic = Traffic()
+        self.server_state: ServerTraffic = ServerTraffic()
         self._serving = serving
         self._renewing: _Serving = nullcontext
         self._has_own_signals = False
@@ -182,11 +182,11 @@ async def serve_http(
     on_ready: Callable[[], None],
     background: Callable[[], Coroutine[Any, Any, None]],
     certificate: tuple[Path, Path] | None = None,
-    traffic: Traffic | None = None,
+    traffic: ServerTraffic | None = None,
 ) -> None:
     """Serve until SIGTERM, SIGINT or SIGHUP, or until ``background`` raises. ``certificate``: with its key."""
     server = _plain_server(app, certificate)
-    server.server_state = traffic or Traffic()
+    server.server_state = traffic or ServerTraffic()
     server.return_on_signals()
     task = asyncio.create_task(background())
     task.add_done_callback(lambda _: server.request_exit())

@@ -35,7 +35,7 @@ from threefold.storage.quorum.recovery_reader import Extent, read_extent
 from threefold.storage.quorum.slot_view import Keep
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 from threefold.storage.vault import pack as packs
-from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.chunk_store import SnapshotCatalogue, Vault
 from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
 from threefold.storage.vault.presence import absent_objects, silent_stores
 from threefold.storage.vault.revisions import original
@@ -190,7 +190,7 @@ def _is_beyond(extent: Extent, snapshot: Summary) -> bool:
     return is_same_line and snapshot.system_identifier == extent.system_identifier and snapshot.stop > extent.end
 
 
-def _with_lost_manifest(damage: Damage, catalogue: Catalogue, suspects: Collection[str]) -> Damage:
+def _with_lost_manifest(damage: Damage, catalogue: SnapshotCatalogue, suspects: Collection[str]) -> Damage:
     """Add that the newest snapshot has no readable summary, so that a recovery starts from an earlier one."""
     newest = max((each.id for each in catalogue.summaries), default="")
     keys = {snapshot_key(each) for each in catalogue.damaged if each > newest}.intersection(suspects)

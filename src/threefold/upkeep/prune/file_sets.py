@@ -19,7 +19,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.storage.files import object_keys
-from threefold.storage.files.choice import Gap, Horizon
+from threefold.storage.files.choice import Horizon, RecoveryGap
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.quorum.parts import line_of
@@ -75,7 +75,7 @@ def horizon_of(snapshots: Collection[Summary]) -> Horizon:
     )
 
 
-def _gaps(snapshots: Collection[Summary]) -> Iterator[Gap]:
+def _gaps(snapshots: Collection[Summary]) -> Iterator[RecoveryGap]:
     """Yield the period after each single moment, up to the start of any later snapshot."""
     ordered = sorted(snapshots, key=lambda each: (each.part, each.stop))
     for count in range(1, len(ordered)):
@@ -83,7 +83,7 @@ def _gaps(snapshots: Collection[Summary]) -> Iterator[Gap]:
         later = ordered[count:]
         last = earlier[-1]
         if all(each.is_single for each in earlier if each.part == last.part):
-            yield Gap(
+            yield RecoveryGap(
                 line=line_of(last.part, last.timeline),
                 after=last.stop,
                 since=max(each.stopped for each in earlier),

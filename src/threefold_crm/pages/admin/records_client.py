@@ -11,7 +11,7 @@ from typing import Final
 from urllib.parse import quote
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
-from threefold.kernel.network.http_client import Request, send
+from threefold.kernel.network.http_client import HttpRequest, send
 from threefold.ui.web.undo.backend import Json, Texts
 
 _TIMEOUT_S: Final = 20.0
@@ -58,10 +58,10 @@ class RecordsClient:
             raise _ERRORS.get(status, Unavailable)(message, hint=answer.get("hint", "check [crm] records_url"))
         return answer
 
-    def _request(self, path: str, body: Json | None) -> Request:
+    def _request(self, path: str, body: Json | None) -> HttpRequest:
         headers = {"Authorization": f"Bearer {self._read_token()}", "Content-Type": "application/json"}
         method, content = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
-        return Request(method, f"{self._url}/api/v1/{path}", headers, content, _MAX_RESPONSE_BYTES)
+        return HttpRequest(method, f"{self._url}/api/v1/{path}", headers, content, _MAX_RESPONSE_BYTES)
 
 
 def _job_path(job_id: str) -> str:

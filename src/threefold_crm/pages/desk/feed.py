@@ -8,7 +8,7 @@ from typing import Annotated, Any
 from fastapi import APIRouter, Depends, Request
 
 from threefold.kernel.protocols import desk_protocol
-from threefold.kernel.protocols.desk_protocol import Heartbeat, Sender
+from threefold.kernel.protocols.desk_protocol import SendingSite, SiteHeartbeat
 from threefold_crm.services import desk_of
 
 
@@ -16,12 +16,12 @@ async def _check_key(request: Request) -> None:
     desk_of(request).check_key(request.headers.get("authorization", ""))
 
 
-async def _sender(system: str, epoch: int, *, replaces: bool = False) -> Sender:
-    return Sender(system, epoch, replaces)
+async def _sender(system: str, epoch: int, *, replaces: bool = False) -> SendingSite:
+    return SendingSite(system, epoch, replaces)
 
 
 router = APIRouter(dependencies=[Depends(_check_key)])
-_Sender = Annotated[Sender, Depends(_sender)]
+_Sender = Annotated[SendingSite, Depends(_sender)]
 
 
 @router.get(desk_protocol.STATE_PATH)
@@ -30,7 +30,7 @@ async def state(request: Request) -> dict[str, Any]:
 
 
 @router.post(desk_protocol.HEARTBEAT_PATH)
-async def heartbeat(request: Request, sender: _Sender, sent: Heartbeat) -> dict[str, Any]:
+async def heartbeat(request: Request, sender: _Sender, sent: SiteHeartbeat) -> dict[str, Any]:
     return {"desk": asdict(await desk_of(request).hear(sender, sent))}
 
 

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.ui.printing.document import Block, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import Block, DocumentSection, DocumentTable, FactList, Paragraph, Subheading
 from threefold_crm.model.money import money
 from threefold_crm.readiness.damage import amounts, estimates, model
 from threefold_crm.readiness.damage.estimates import Damage
@@ -63,7 +63,7 @@ async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     }
 
 
-async def section(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Section:
+async def section(connection: Connection, incident_id: UUID, now: datetime | None = None) -> DocumentSection:
     """Build the section about the damage for an incident's document.
 
     ``now`` is the time up to which an open incident counts; the default is the database's time. Raises NotFound.
@@ -71,7 +71,7 @@ async def section(connection: Connection, incident_id: UUID, now: datetime | Non
     damage = await estimates.for_incident(connection, incident_id, now)
     estimate = damage.estimate
     if estimate is None:
-        return Section(_TITLE, (Paragraph(_NO_DATA), *_actual_costs(damage)))
+        return DocumentSection(_TITLE, (Paragraph(_NO_DATA), *_actual_costs(damage)))
     lines = tuple(
         (line.label, line.formula, "Not estimated" if line.cents is None else money(line.cents, line.currency))
         for line in sorted(estimate.lines, key=lambda line: line.item == DELAYED)
@@ -80,14 +80,14 @@ async def section(connection: Connection, incident_id: UUID, now: datetime | Non
     blocks: tuple[Block, ...] = (
         _facts(damage, estimate),
         *([Paragraph(estimate.undated_note)] if estimate.undated_deals else []),
-        Table(("Item", "Formula", "Amount"), lines),
+        DocumentTable(("Item", "Formula", "Amount"), lines),
         *_actual_costs(damage),
         Subheading("Damage by product"),
         await _products(connection, estimate),
         Subheading("Assumptions"),
-        Table(("Assumption", "Value", "Source"), assumed),
+        DocumentTable(("Assumption", "Value", "Source"), assumed),
     )
-    return Section(_TITLE, blocks)
+    return DocumentSection(_TITLE, blocks)
 
 
 def exact(cents_by_currency: Mapping[str, int]) -> str:
@@ -95,13 +95,13 @@ def exact(cents_by_currency: Mapping[str, int]) -> str:
     return " and ".join(money(cents, currency) for currency, cents in cents_by_currency.items())
 
 
-def _facts(damage: Damage, estimate: Estimate) -> Facts:
+def _facts(damage: Damage, estimate: Estimate) -> FactList:
     state = f"Counted up to {damage.situation.times.judged_at:%-d %b %Y, %H:%M} UTC; not fixed yet"
     if damage.fixed:
         state = f"Fixed on {damage.fixed[0]['created_at']:%-d %b %Y, %H:%M} UTC"
         state += "; its inputs have changed since" if damage.outdated else ""
     without = "".join(f", without {line.label.lower()}" for line in estimate.gaps)
-    return Facts(
+    return FactList(
         (
             ("Estimated loss", amounts.about_all(estimate.loss) + without),
             ("Delayed orders (not a loss)", amounts.about_all(estimate.delayed) or "Not estimated"),
@@ -117,10 +117,10 @@ def _actual_costs(damage: Damage) -> tuple[Block, ...]:
         for item, label in LOSSES.items()
         if (actual := damage.actual(item))
     )
-    return (Subheading("Actual costs"), Table(("Item", "Estimated", "Actual"), rows)) if rows else ()
+    return (Subheading("Actual costs"), DocumentTable(("Item", "Estimated", "Actual"), rows)) if rows else ()
 
 
-async def _products(connection: Connection, estimate: Estimate) -> Table:
+async def _products(connection: Connection, estimate: Estimate) -> DocumentTable:
     shares = model.largest(estimate.products, _PRODUCTS)
     titles = await related.titles(connection, {"products": estimates.ids_of(shares)})
     names = PRODUCT_ROWS | {str(id_): title for id_, title in titles.items()}
@@ -128,4 +128,4 @@ async def _products(connection: Connection, estimate: Estimate) -> Table:
         (names.get(each.key, "Deleted product"), money(each.loss, each.currency), money(each.delayed, each.currency))
         for each in shares
     )
-    return Table(("Product", "Loss", "Delayed orders"), rows)
+    return DocumentTable(("Product", "Loss", "Delayed orders"), rows)

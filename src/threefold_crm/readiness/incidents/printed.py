@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from datetime import UTC, datetime
 
-from threefold.ui.printing.document import Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import Document, DocumentSection, DocumentTable, FactList, Paragraph, Subheading
 from threefold_crm.readiness.incidents.measures import Measures
 from threefold_crm.readiness.plan.objectives import span
 from threefold_crm.readiness.plan.scenarios import SCENARIOS
@@ -16,13 +16,13 @@ def time_text(at: datetime | None) -> str:
     return f"{at.astimezone(UTC):%-d %b %Y, %H:%M:%S} UTC" if at else "not recorded"
 
 
-def document(incident: Row, sections: Sequence[Section]) -> Document:
+def document(incident: Row, sections: Sequence[DocumentSection]) -> Document:
     what = "Exercise" if incident["exercise"] else "Incident"
     subtitle = f"{what} of {incident['began_at'].astimezone(UTC):%-d %b %Y}, {incident['state']}"
     return Document(incident["title"], subtitle, tuple(sections), f"{what} {incident['id']}")
 
 
-def summary(incident: Row) -> Section:
+def summary(incident: Row) -> DocumentSection:
     facts = [
         ("Scenario", SCENARIOS.get(incident["scenario"]) or SCENARIOS["other"]),
         ("Began", time_text(incident["began_at"])),
@@ -33,25 +33,29 @@ def summary(incident: Row) -> Section:
     else:
         promised = incident["next_update_at"]
         facts.append(("Next update to customers", time_text(promised) if promised else "not set"))
-    return Section("What happened", (Paragraph(incident["summary"] or "No summary is written."), Facts(tuple(facts))))
+    return DocumentSection(
+        "What happened", (Paragraph(incident["summary"] or "No summary is written."), FactList(tuple(facts)))
+    )
 
 
-def decisions(entries: Sequence[Row]) -> Section:
+def decisions(entries: Sequence[Row]) -> DocumentSection:
     decided = [each for each in entries if each["kind"] == "decision"]
-    return Section("Decisions", (Table(("Time", "By", "Decision"), _lines(decided), "No decision is recorded."),))
+    return DocumentSection(
+        "Decisions", (DocumentTable(("Time", "By", "Decision"), _lines(decided), "No decision is recorded."),)
+    )
 
 
-def timeline(entries: Sequence[Row]) -> Section:
-    return Section("Timeline", (Table(("Time", "By", "Entry"), _lines(entries)),))
+def timeline(entries: Sequence[Row]) -> DocumentSection:
+    return DocumentSection("Timeline", (DocumentTable(("Time", "By", "Entry"), _lines(entries)),))
 
 
 def _lines(entries: Sequence[Row]) -> tuple[tuple[str, ...], ...]:
     return tuple((time_text(each["at"]), each["author"], each["text"]) for each in entries)
 
 
-def next_steps(steps: Sequence[Row]) -> Section:
+def next_steps(steps: Sequence[Row]) -> DocumentSection:
     rows = tuple((step["text"], step["owner"], _progress(step)) for step in steps)
-    return Section("Next steps", (Table(("Step", "Owner", "State"), rows, "No steps."),))
+    return DocumentSection("Next steps", (DocumentTable(("Step", "Owner", "State"), rows, "No steps."),))
 
 
 def _progress(step: Row) -> str:
@@ -75,17 +79,17 @@ def _judged(limit: int | None, result: str, met: bool | None) -> tuple[str, str,
     return span(limit), result, {True: "Met", False: "Missed", None: "Not known"}[met]
 
 
-def review(incident: Row, measures: Measures, actions: Sequence[Row]) -> Section:
+def review(incident: Row, measures: Measures, actions: Sequence[Row]) -> DocumentSection:
     times = tuple((each.label, time_text(each.at), span(each.seconds)) for each in measures.times.values())
     planned = tuple((each["text"], each["owner"], _progress(each)) for each in actions)
     blocks = (
-        Table(("Objective", "Plan", "Result", "Verdict"), objective_rows(measures)),
-        Table(("Event", "Time", "After the beginning"), times),
+        DocumentTable(("Objective", "Plan", "Result", "Verdict"), objective_rows(measures)),
+        DocumentTable(("Event", "Time", "After the beginning"), times),
         Subheading("Causes"),
         Paragraph(incident["causes"] or "Not written yet."),
         Subheading("What went well"),
         Paragraph(incident["went_well"] or "Not written yet."),
         Subheading("Actions"),
-        Table(("Action", "Owner", "State"), planned, "No actions."),
+        DocumentTable(("Action", "Owner", "State"), planned, "No actions."),
     )
-    return Section("Review" if incident["state"] == "reviewed" else "Review (not complete)", blocks)
+    return DocumentSection("Review" if incident["state"] == "reviewed" else "Review (not complete)", blocks)

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from threefold.ui.printing.document import Document, Section
+from threefold.ui.printing.document import Document, DocumentSection
 from threefold_crm.readiness.damage import summary as damage
 from threefold_crm.readiness.incidents import printed, steps, timeline
 from threefold_crm.readiness.incidents.measures import Measures, measure
@@ -62,7 +62,9 @@ def _step(row: Row) -> dict[str, Any]:
     return {name: row[name] for name in ("id", "text", "owner", "due_on", "done_at")}
 
 
-async def document(connection: Connection, review: Review, estimate: Section, *, with_timeline: bool) -> Document:
+async def document(
+    connection: Connection, review: Review, estimate: DocumentSection, *, with_timeline: bool
+) -> Document:
     """Build the printable document of an incident. ``estimate`` is its section about the damage."""
     incident = review.incident
     sections = [

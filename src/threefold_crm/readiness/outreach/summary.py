@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.ui.printing.document import Section, Table
+from threefold.ui.printing.document import DocumentSection, DocumentTable
 from threefold_crm.readiness.outreach import messages, results
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.request_context import Connection
@@ -51,10 +51,10 @@ async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     }
 
 
-async def section(connection: Connection, incident_id: UUID) -> Section:
+async def section(connection: Connection, incident_id: UUID) -> DocumentSection:
     rows = tuple(
         (f"{each['number']}. {each['subject']}", STATE_LABELS[each["state"]], *(f"{each[name]:,}" for name in _COUNTS))
         for each in (await figures(connection, incident_id))["messages"]
     )
     columns = ("Message", "State", *(name.replace("_", " ").capitalize() for name in _COUNTS))
-    return Section("Messages to customers", (Table(columns, rows, "No message was sent."),))
+    return DocumentSection("Messages to customers", (DocumentTable(columns, rows, "No message was sent."),))

@@ -5,7 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC
 
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import (
+    Block,
+    Document,
+    DocumentSection,
+    DocumentTable,
+    FactList,
+    Paragraph,
+    Subheading,
+)
 from threefold.ui.printing.protection_words import findings_section
 from threefold_crm.readiness.plan.contents import Entry, Plan, agreement_state, day_text
 from threefold_crm.readiness.plan.findings import findings_of
@@ -18,11 +26,11 @@ TITLE = "Disaster recovery plan"
 
 def document_of(plan: Plan) -> Document:
     """Whom to call comes first. Drafts of scripts are left out."""
-    sections = [Section("Who decides", (_board(plan),)), Section("Priorities", (_priorities(plan),))]
-    sections.append(Section("Agreements", tuple(_agreements(plan))))
+    sections = [DocumentSection("Who decides", (_board(plan),)), DocumentSection("Priorities", (_priorities(plan),))]
+    sections.append(DocumentSection("Agreements", tuple(_agreements(plan))))
     for key, label in SCENARIOS.items():
         if blocks := tuple(_scenario(plan, key)):
-            sections.append(Section(f"Scenario: {label}", blocks))
+            sections.append(DocumentSection(f"Scenario: {label}", blocks))
     sections.append(findings_section([each.text for each in findings_of(plan)]))
     version = f"version {plan.approval['number']}" if plan.approval else "not approved"
     changed = ", changed since its approval" if plan.changed_since_approval else ""
@@ -43,7 +51,7 @@ def _lines(*texts: str) -> str:
     return "\n".join(filter(None, texts))
 
 
-def _board(plan: Plan) -> Table:
+def _board(plan: Plan) -> DocumentTable:
     rows = tuple(
         (
             _lines(row["name"], row["role"]),
@@ -53,16 +61,16 @@ def _board(plan: Plan) -> Table:
         )
         for row in plan.board
     )
-    return Table(("Name and role", "Telephone", "E-mail", "Substitute"), rows, "The board has no members.")
+    return DocumentTable(("Name and role", "Telephone", "E-mail", "Substitute"), rows, "The board has no members.")
 
 
-def _priorities(plan: Plan) -> Table:
+def _priorities(plan: Plan) -> DocumentTable:
     rows = tuple(
         (str(n), _lines(row["name"], row["notes"]), span(row["rto_seconds"]), _loss(row["rpo_seconds"]), row["owner"])
         for n, row in enumerate(plan.priorities, 1)
     )
     columns = ("No.", "What comes back", "Back within (RTO)", "Data loss at most (RPO)", "Owner")
-    return Table(columns, rows, "The plan has no priorities.")
+    return DocumentTable(columns, rows, "The plan has no priorities.")
 
 
 def _loss(seconds: int | None) -> str:
@@ -71,7 +79,7 @@ def _loss(seconds: int | None) -> str:
 
 def _scenario(plan: Plan, key: str) -> Iterator[Block]:
     if steps := [row for row in plan.steps if row["scenario"] == key]:
-        yield Table(
+        yield DocumentTable(
             ("No.", "Step", "Owner"), tuple((str(n), row["text"], row["owner"]) for n, row in enumerate(steps, 1))
         )
     for row in plan.scripts:
@@ -98,7 +106,7 @@ def _agreements(plan: Plan) -> Iterator[Block]:
             ),
         )
         yield Subheading(row["partner"])
-        yield Facts(tuple(pair for pair in pairs if pair[1]))
+        yield FactList(tuple(pair for pair in pairs if pair[1]))
 
 
 def _end(plan: Plan, agreement: Entry) -> str:

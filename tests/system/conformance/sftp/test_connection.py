@@ -12,7 +12,7 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.line import missing_requirement, office_line
 from tests.support.storage.sftp_filter import SERVER
 from tests.support.waiting import Polls, outlast, until
-from threefold.storage.line.carrier import Need, Rules
+from threefold.storage.line.carrier import Rules, Urgency
 from threefold.storage.line.sharing import background_rules, the_line
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.fan_out import answers_before_deadline
@@ -120,7 +120,7 @@ async def test_a_paused_background_upload_slows_down_nothing_else(start, connect
 
 async def test_the_progress_of_transfers_on_the_shared_connection_is_known(openssh, connect) -> None:
     store = connect(openssh.marked())
-    async with the_line().turn(store, len(_LARGE), lambda: Need.AWAITED) as transfer:
+    async with the_line().turn(store, len(_LARGE), lambda: Urgency.AWAITED) as transfer:
         assert await store.create("packs/1", _LARGE) is CreateResult.CREATED
     assert transfer.delivered > 0
     assert the_line().route(store).is_receiving(transfer.moved_at, awaited=True)

@@ -15,7 +15,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.storage.stores.confirm import Stored, create_confirmed
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.sftp.admin import declare_empty
-from threefold.storage.stores.sftp.session import Session
+from threefold.storage.stores.sftp.session import SftpSession
 from threefold.storage.stores.store import ABSENT, CreateResult, Full, Unknown, list_keys
 
 
@@ -110,8 +110,8 @@ async def test_a_create_takes_two_round_trips(openssh, connect, monkeypatch) -> 
     await store.create("log/1/0", b"x")
     await store.list("log")
     flights = []
-    flush = Session._flush
-    monkeypatch.setattr(Session, "_flush", lambda session: flights.append(flush(session)))
+    flush = SftpSession._flush
+    monkeypatch.setattr(SftpSession, "_flush", lambda session: flights.append(flush(session)))
     assert await store.create("log/1/1", bytes(60_000)) is CreateResult.CREATED
     assert len(flights) == 2
 

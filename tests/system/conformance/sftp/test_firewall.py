@@ -12,7 +12,7 @@ from tests.support.line import Line, missing_requirement, office_line
 from tests.support.name_server import name_server
 from tests.support.waiting import HANG_S, Polls, outlast
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.opening import StoreConfig, await_turns, open_store
 from threefold.storage.stores.sftp import connection, login
@@ -29,7 +29,9 @@ def line() -> Iterator[Line]:
         yield made
 
 
-async def _command(config: StoreConfig, notes: list[str] | None = None, role: Role = Role.COMMAND) -> object:
+async def _command(
+    config: StoreConfig, notes: list[str] | None = None, role: CallerRole = CallerRole.COMMAND
+) -> object:
     """Reads an object as a new process does."""
     login._experiences.clear()
     async with connecting_as(role, ([] if notes is None else notes).append):
@@ -58,7 +60,7 @@ async def test_a_command_waits_out_the_limit_and_the_administrator_then_gets_in(
     assert f"for {line.address}, whose firewall seems to limit logins" in notes[0]
     for _ in range(2):
         assert await _command(config) is ABSENT
-    assert await _command(config, role=Role.URGENT) is ABSENT
+    assert await _command(config, role=CallerRole.URGENT) is ABSENT
     assert server.admits_sftp_by_hand(line.address)
 
 
@@ -82,7 +84,7 @@ async def test_without_a_limit_no_command_waits_and_each_logs_in_once(start) -> 
     server, notes = start(), []
     for _ in range(7):
         assert await _command(server.config, notes) is ABSENT
-    async with connecting_as(Role.COMMAND, notes.append):
+    async with connecting_as(CallerRole.COMMAND, notes.append):
         for _ in range(3):
             assert await _read(server.config) is ABSENT
     assert (notes, server.log.count("Accepted")) == ([], 8)
@@ -97,7 +99,7 @@ async def test_the_login_of_a_command_ends_the_pause_of_another_process(start, c
     away.rename(server.key_file.with_suffix(".pub"))
     assert await resident.read("format") == refusal
     of_resident = dict(login._experiences)
-    assert "threefold check" in (await _command(server.config, role=Role.MONITOR)).hint
+    assert "threefold check" in (await _command(server.config, role=CallerRole.MONITOR)).hint
     assert await _command(server.config) is ABSENT
     login._experiences.update(of_resident)
     await outlast(connection._ASK_INTERVAL_S)

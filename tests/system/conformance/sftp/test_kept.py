@@ -23,7 +23,7 @@ from threefold.storage.stores.probe import probe
 from threefold.storage.stores.sftp import kept, packets
 from threefold.storage.stores.sftp.admin import declare_empty, stores_below
 from threefold.storage.stores.sftp.kept import KeptVersions, keeping_of_server
-from threefold.storage.stores.sftp.session import Session
+from threefold.storage.stores.sftp.session import SftpSession
 from threefold.storage.stores.store import ABSENT, CreateResult, Unknown, Unmarked, digest_of, list_keys, obstacles_of
 from threefold.storage.stores.versions import NoVersions
 
@@ -159,8 +159,8 @@ async def test_a_key_with_very_many_versions_is_listed_up_to_a_limit(store, vers
 async def test_a_create_takes_one_round_trip(store, monkeypatch) -> None:
     await store.create("log/1/0", b"x")
     flights = []
-    flush = Session._flush
-    monkeypatch.setattr(Session, "_flush", lambda session: flights.append(flush(session)))
+    flush = SftpSession._flush
+    monkeypatch.setattr(SftpSession, "_flush", lambda session: flights.append(flush(session)))
     assert await store.create("log/1/1", bytes(60_000)) is CreateResult.CREATED
     assert await store.create("log/1/1", b"other") is CreateResult.EXISTS
     assert len(flights) == 2

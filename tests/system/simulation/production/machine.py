@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 from tests.system.simulation.production.stores import Line
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.connection import Identity, ReplicationLink
+from threefold.postgres.replication.connection import ReplicationLink, SystemIdentity
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.leader import election_poll, production_gate
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -125,8 +125,8 @@ class Link:
     async def show(self, setting: str) -> str:
         return {"in_hot_standby": "off"}[setting]
 
-    async def identify(self) -> Identity:
-        return Identity(SYSTEM, self.disk.timeline, Lsn(len(self.disk.wal)))
+    async def identify(self) -> SystemIdentity:
+        return SystemIdentity(SYSTEM, self.disk.timeline, Lsn(len(self.disk.wal)))
 
     async def timeline_history(self, _timeline: int) -> bytes | None:
         return self.disk.history_file

@@ -28,7 +28,15 @@ from threefold.features.drill.reports.signed_files import (
 )
 from threefold.kernel.output.words import size
 from threefold.recover.estimate.estimate import rates_sentences, sizes_text
-from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import (
+    Block,
+    Document,
+    DocumentSection,
+    DocumentTable,
+    FactList,
+    Paragraph,
+    Subheading,
+)
 from threefold.ui.printing.html import to_html
 from threefold.ui.printing.pdf import to_pdf
 
@@ -77,7 +85,7 @@ def report_document(result: DrillResult, position: ChainPosition) -> Document:
     return Document(
         f"Drill report {position.number}: {result.outcome}",
         f"System {result.scope.system}, {moment(result.began_at)}",
-        tuple(Section(title, tuple(blocks)) for title, blocks in sections.items()),
+        tuple(DocumentSection(title, tuple(blocks)) for title, blocks in sections.items()),
         footer=f"Threefold drill report {position.name}, system {result.scope.system}: {result.outcome}",
     )
 
@@ -283,7 +291,7 @@ def _conclusion(result: DrillResult, position: ChainPosition) -> Iterator[Block]
         yield Paragraph(sentence)
     yield Subheading("Sign-off")
     yield Paragraph("To be signed on a printed copy: I have reviewed this report and accept its result and deviations.")
-    yield Table(
+    yield DocumentTable(
         ("Role", "Name in block letters", "Place and date", "Handwritten signature"),
         (("Reviewed by", _BLANK, _BLANK, _BLANK), ("Approved by", _BLANK, _BLANK, _BLANK)),
     )
@@ -326,13 +334,13 @@ def _took(check: DrillCheck) -> str:
 
 
 def _table(columns: tuple[str, ...], rows: Sequence[tuple[str, ...]], empty: str = "None.") -> Iterator[Block]:
-    yield Table(columns, tuple(rows[:_MAX_ROWS]), empty)
+    yield DocumentTable(columns, tuple(rows[:_MAX_ROWS]), empty)
     if len(rows) > _MAX_ROWS:
         yield Paragraph(f"These are the first {_MAX_ROWS} of {len(rows):,} rows. report.json has all of them.")
 
 
-def _facts(*pairs: tuple[str, str]) -> Facts:
-    return Facts(tuple(pair for pair in pairs if pair[1]))
+def _facts(*pairs: tuple[str, str]) -> FactList:
+    return FactList(tuple(pair for pair in pairs if pair[1]))
 
 
 def _bullets(sentences: Sequence[str]) -> str:

@@ -21,7 +21,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
-from threefold.postgres.replication.connection import Identity, ReplicationLink
+from threefold.postgres.replication.connection import ReplicationLink, SystemIdentity
 from threefold.postgres.wal.layout import parse_size
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import parse_history
@@ -180,7 +180,7 @@ async def count_after_succession(primary: PrimaryAddress, by: Succession, clock:
     return replace(await _count(link.dsn, identity, Lsn(by.end), segment_bytes, clock), exact=False)
 
 
-async def _count(dsn: str, identity: Identity, stored: Lsn, segment_bytes: int, clock: Clock) -> LossCount:
+async def _count(dsn: str, identity: SystemIdentity, stored: Lsn, segment_bytes: int, clock: Clock) -> LossCount:
     """Count the transactions in the primary's WAL after the position ``stored``."""
     start = stored - stored % segment_bytes  # transactions may have begun earlier
     tally = LossTally(await read_names(lambda: dsn), start, Fork(stored))

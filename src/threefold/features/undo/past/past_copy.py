@@ -32,7 +32,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
-from threefold.postgres.binaries import Account, Binaries
+from threefold.postgres.binaries import Binaries, ServerAccount
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
@@ -129,7 +129,7 @@ class ReplayLog:
 class PastWal:
     """Feeds a past copy with WAL, so that its replay stops at a chosen record. ``end`` is how far it has written."""
 
-    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account, start: Lsn) -> None:
+    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: ServerAccount, start: Lsn) -> None:
         """Prepare to write WAL from ``start`` on into ``pg_wal``, in files that belong to ``owner``."""
         self.end = int(start)
         self._folder = pg_wal

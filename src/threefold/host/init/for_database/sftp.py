@@ -35,7 +35,7 @@ from threefold.settings.no_credentials import variables_of
 from threefold.settings.sections.store import SECRET_FILES, SHOW_HOST_KEYS, Store, problem_in
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 from threefold.storage.stores.sftp.address import host_keys
 
 _FORM: Final = "write sftp://USER@HOST/PATH, or with a port sftp://USER@HOST:PORT/PATH"
@@ -175,7 +175,7 @@ def _host_key_at(name: str, url: str, dialogue: Dialogue) -> str:
     from threefold.storage.stores.sftp.admin import fetch_host_key  # noqa: PLC0415 - the SSH library loads slowly
 
     async def fetch() -> str:
-        async with connecting_as(Role.COMMAND, dialogue.say):
+        async with connecting_as(CallerRole.COMMAND, dialogue.say):
             return await fetch_host_key(StoreConfig(name, url))
 
     try:

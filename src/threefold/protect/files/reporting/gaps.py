@@ -17,7 +17,7 @@ from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
-from threefold.storage.files.objects import Entry, Notice, NoticeKind, Summary, Volume
+from threefold.storage.files.objects import JournalEntry, JournalSummary, NoticeKind, SetNotice, Volume
 from threefold.storage.files.version import shown, time_of
 from threefold.storage.quorum.parts import part_of
 
@@ -97,7 +97,9 @@ class GapBook:
     state. ``accepted`` has a sentence for each kind of accepted gaps, and ``notes`` has advice.
     """
 
-    def __init__(self, name: str, location: str, accept: Sequence[str], summary: Summary, run: int, line: int) -> None:
+    def __init__(
+        self, name: str, location: str, accept: Sequence[str], summary: JournalSummary, run: int, line: int
+    ) -> None:
         """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
         self.problems: tuple[FilesProblem, ...] = ()
         self.accepted: tuple[str, ...] = ()
@@ -107,7 +109,7 @@ class GapBook:
         self._accept = accept
         self._run, self._line = run, line
         self._lasting = {(each.kind, each.path): each for each in summary.notices.values() if not each.until_us}
-        self._unsent: dict[object, Notice] = {}
+        self._unsent: dict[object, SetNotice] = {}
         self._sent_volumes = summary.volumes
         self._observed: Observed | None = None
 
@@ -122,7 +124,7 @@ class GapBook:
 
     def unseen(self, since_us: int, until_us: int) -> None:
         """Record the period in which no agent watched the set, whose changes the first scan of this run finds."""
-        self._record(Notice(NoticeKind.UNSEEN, "", self._run, since_us, until_us, self._line))
+        self._record(SetNotice(NoticeKind.UNSEEN, "", self._run, since_us, until_us, self._line))
 
     def update(self, observed: Observed, began_us: int, now_us: int) -> None:
         """Derive the gaps from the set's present state, and update the beacon's sentences and the journal's notices.
@@ -144,7 +146,7 @@ class GapBook:
         self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.awaited_busy)
         self._keep_lasting(noticed, began_us, now_us)
 
-    def added_to(self, entry: Entry) -> Entry:
+    def added_to(self, entry: JournalEntry) -> JournalEntry:
         """Return an entry that is about to be sent with the notices and volumes that the journal lacks, only once."""
         if not self.has_news:
             return entry
@@ -161,7 +163,7 @@ class GapBook:
         ended, self._lasting = self._lasting, {}
         for gap in gaps:
             old = ended.pop((gap.kind, gap.path)) if self._continues(ended.get((gap.kind, gap.path))) else None
-            new = old or Notice(gap.kind, gap.path, self._run, gap.since_us or began_us, 0, self._line)
+            new = old or SetNotice(gap.kind, gap.path, self._run, gap.since_us or began_us, 0, self._line)
             text = old.text if old and gap.kind == NoticeKind.MISSING else gap.text  # a recovery gives its time too
             new = self._lasting[gap.kind, gap.path] = new._replace(text=text, key=gap.key)
             if new != old:
@@ -179,14 +181,14 @@ class GapBook:
         is_event = kind in {NoticeKind.MISSING, NoticeKind.MASS_CHANGE}
         return is_accepted(key, (each for each in self._accept if not is_event or each.startswith(f"{kind}:")))
 
-    def _continues(self, notice: Notice | None) -> bool:
+    def _continues(self, notice: SetNotice | None) -> bool:
         """Decide whether a notice belongs to this run's history, so that its gap can go on.
 
         A recovery to an earlier moment begins a new part of the log, and with it another history.
         """
         return notice is not None and part_of(notice.line) == part_of(self._line)
 
-    def _record(self, notice: Notice) -> None:
+    def _record(self, notice: SetNotice) -> None:
         """Queue a new or changed notice for the next entry of the journal."""
         self._unsent[notice.identity] = notice
 

@@ -23,7 +23,7 @@ from threefold.protect.files.restoring.result import MAX_LISTED, Renumbering, Re
 from threefold.protect.files.sources import xattrs
 from threefold.protect.files.sources.mounts import is_volume, is_volume_path
 from threefold.storage.files import attributes
-from threefold.storage.files.attributes import Account
+from threefold.storage.files.attributes import AclAccount
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.version import Flag, Kind, Version, shown
 
@@ -109,7 +109,7 @@ class Owners:
         """
         stored = attributes.unpack(packed)
 
-        def number_of(account: Account) -> int:
+        def number_of(account: AclAccount) -> int:
             """Return the number that an account of an ACL gets here, by the name that was stored with it."""
             return self._number(*account, stored.get(account.key, b""))[0]
 

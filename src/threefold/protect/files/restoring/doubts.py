@@ -15,7 +15,7 @@ from threefold.protect.files.restoring.browse import full_name, milliseconds, st
 from threefold.protect.files.restoring.result import Listing
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
-from threefold.storage.files.objects import Notice, NoticeKind
+from threefold.storage.files.objects import NoticeKind, SetNotice
 from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
 from threefold.storage.quorum.parts import part_of
 
@@ -86,7 +86,7 @@ def gap_notes(catalogue: Catalogue, moment: Moment) -> list[str]:
     return [each.text for each in gaps]
 
 
-def _sentence(notice: Notice) -> str:
+def _sentence(notice: SetNotice) -> str:
     """Describe a gap of the moment for the user of a recovery.
 
     The numbers in the text of a mass change or of missing files are those of another time, and the sentence says so.
@@ -97,13 +97,13 @@ def _sentence(notice: Notice) -> str:
     return f"at this moment{found}: {notice.text}"
 
 
-def _applies(notice: Notice, under: bytes) -> bool:
+def _applies(notice: SetNotice, under: bytes) -> bool:
     """Decide whether a notice concerns the path ``under``, something below it, or a folder above it."""
     own, other = f"{notice.path}/", f"{shown(under)}/"
     return not (notice.path and under) or own.startswith(other) or other.startswith(own)
 
 
-def _before_the_link(catalogue: Catalogue, notice: Notice) -> str:
+def _before_the_link(catalogue: Catalogue, notice: SetNotice) -> str:
     """Say how to get the files of a folder that was moved away shortly before a link took its place."""
     if notice.kind != NoticeKind.LINK or not notice.path:
         return ""
@@ -121,7 +121,7 @@ def _just_before(time_us: int) -> datetime:
     return time_of((time_us - 1) // 1000 * 1000)
 
 
-def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
+def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[SetNotice]:
     """Yield the journal's notices that belong to the moment's history, and whose period contains the moment.
 
     The time before a set's first scan is left to `Catalogue.incomplete`.
@@ -136,7 +136,7 @@ def _notices_at(catalogue: Catalogue, moment: Moment) -> Iterator[Notice]:
             yield each
 
 
-def _holds_after(catalogue: Catalogue, periods: Sequence[Notice]) -> Iterator[Notice]:
+def _holds_after(catalogue: Catalogue, periods: Sequence[SetNotice]) -> Iterator[SetNotice]:
     """Yield the notices of the volumes that were found absent right after these periods without an agent.
 
     Such a volume may have gone at any time in the period, and its files have no version that shows it.
@@ -147,7 +147,7 @@ def _holds_after(catalogue: Catalogue, periods: Sequence[Notice]) -> Iterator[No
             yield each
 
 
-def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[Notice], files: Listing) -> str:
+def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[SetNotice], files: Listing) -> str:
     """Describe the periods without an agent, and add to ``files`` those whose content the next scan found changed."""
     lineage, until = Lineage(catalogue.summary.branches, moment), {each.run: each.until_us for each in periods}
     for _, records in catalogue.table.walk(under):

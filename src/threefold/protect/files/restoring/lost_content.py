@@ -15,7 +15,7 @@ from threefold.protect.reports.lost_data import INTACT, Damage, Gone
 from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.compaction import needed
-from threefold.storage.files.objects import Place
+from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, time_of
 from threefold.storage.quorum.object_keys import FORMAT
@@ -160,7 +160,7 @@ async def _unreadable_chunks(catalogue: Catalogue, key: str) -> set[bytes]:
     return lost
 
 
-async def _is_lost(stores: SetStores, name: bytes, place: Place) -> bool:
+async def _is_lost(stores: SetStores, name: bytes, place: ChunkPlace) -> bool:
     """Decide whether each store lacks a chunk, returns it damaged, or reports damage. Raises Unavailable."""
     is_known = True
     for store in sorted(stores.stores.values(), key=hangs):
@@ -180,7 +180,7 @@ async def _is_lost(stores: SetStores, name: bytes, place: Place) -> bool:
     return True
 
 
-async def _read_chunk(store: ObjectStore, place: Place) -> object:
+async def _read_chunk(store: ObjectStore, place: ChunkPlace) -> object:
     """Return a store's answer for a chunk. A server reports a bad block only if the range begins with it."""
     start = place.base + place.offset
     answer = await store.read(place.key, start=start, length=place.stored)

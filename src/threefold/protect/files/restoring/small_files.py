@@ -27,11 +27,11 @@ from threefold.protect.files.restoring.work_list import Piece, Read
 from threefold.protect.files.restoring.writer import ContentWriter, WriteOptions, is_whole_file
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count
 from threefold.storage.files.chunk_opener import ChunkOpener
-from threefold.storage.files.objects import Place
+from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.vault.pack import READ_BYTES
 
 MIN_FILES: Final = 5000  # with fewer small files, starting the processes costs more than it saves
-_PLACE_FIELDS: Final = len(Place._fields)
+_PLACE_FIELDS: Final = len(ChunkPlace._fields)
 
 
 @dataclass(frozen=True, slots=True)
@@ -158,7 +158,7 @@ def _begin(options: _Options) -> Callable[[tuple[Any, ...]], object]:
     def answer(request: tuple[Any, ...]) -> object:
         """Write the files of one request from the shared memory, and return the fields of `Outcome`, or the OSError."""
         offset, length, rows = request
-        read = [(Place._make(row[:_PLACE_FIELDS]), Piece._make(row[_PLACE_FIELDS:])) for row in rows]
+        read = [(ChunkPlace._make(row[:_PLACE_FIELDS]), Piece._make(row[_PLACE_FIELDS:])) for row in rows]
         writer = ContentWriter(options.writing)
         try:
             damaged, failed = writer.write(read, opener.content_of(memory[:length], offset))

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from threefold.protect.files.restoring.attributes import Attributes
 from threefold.protect.files.sources.holes import BLOCK_BYTES
-from threefold.storage.files.objects import Place
+from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.vault.pack import adjacent_chunks
 
 _ROWS_AT_ONCE: Final = 4096  # also limits a read of tiny or equal files
@@ -61,7 +61,7 @@ class Piece(NamedTuple):
         return Attributes(*self[6:])
 
 
-Read = list[tuple[Place, Piece]]
+Read = list[tuple[ChunkPlace, Piece]]
 
 
 class WorkList:
@@ -79,7 +79,7 @@ class WorkList:
         """Close the temporary database, which discards the list."""
         self._db.close()
 
-    def need(self, pieces: Iterable[tuple[Place, Piece]]) -> None:
+    def need(self, pieces: Iterable[tuple[ChunkPlace, Piece]]) -> None:
         """Add pieces that have to be fetched, each with the place of its chunk in the stores."""
         self._db.executemany(f"INSERT INTO needed VALUES (?{',?' * 16})", (place + piece for place, piece in pieces))  # noqa: S608
 
@@ -110,7 +110,7 @@ class WorkList:
     def _reads(self, rows: sqlite3.Cursor) -> Iterator[Read]:
         """Group the sorted rows of needed pieces into the ranges that one request reads, and then empty the list."""
         while batch := rows.fetchmany(_ROWS_AT_ONCE):
-            pieces = [(Place(*row[:6]), Piece(*row[6:])) for row in batch]
+            pieces = [(ChunkPlace(*row[:6]), Piece(*row[6:])) for row in batch]
             yield from adjacent_chunks(pieces, itemgetter(0), plain_bytes=_READ_PLAIN_BYTES)
         self._db.execute("DELETE FROM needed")
 

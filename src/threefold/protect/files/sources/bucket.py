@@ -31,8 +31,8 @@ from threefold.storage.files.version import Kind, below, microseconds, shown, so
 from threefold.storage.files.version_table import Scratch
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import provider_client
-from threefold.storage.stores.failures import Failure, failure_of
-from threefold.storage.stores.new_keys import Access
+from threefold.storage.stores.failures import RequestFailure, failure_of
+from threefold.storage.stores.new_keys import SigningAccess
 
 if TYPE_CHECKING:
     from obstore import ObjectMeta
@@ -134,7 +134,7 @@ class Bucket:
 
         ``read_config`` reads the access key again before each scan.
         """
-        self._access = Access.of(config)
+        self._access = SigningAccess.of(config)
         self._read_config = read_config or (lambda: config)
         place = location_of(config)
         self._url = config.url
@@ -182,7 +182,7 @@ class Bucket:
     def _follow_key(self) -> None:
         """Change to a new access key if it can list the bucket. Otherwise the next scan tries it again."""
         with suppress(ThreefoldError, *_ERRORS):
-            access = Access.of(self._read_config())
+            access = SigningAccess.of(self._read_config())
             place = location_of(access.config)
             if access != self._access and place == location_of(self._access.config):
                 client = provider_client(access.config, place)
@@ -295,7 +295,7 @@ class Bucket:
                 raise self._read_error(failure_of(error)) from None
             yield part
 
-    def _read_error(self, failure: Failure) -> Exception:
+    def _read_error(self, failure: RequestFailure) -> Exception:
         """Choose the error for a failed read: Unavailable if the bucket is unreachable or throttles, or else OSError.
 
         An OSError makes only this object unreadable, because a failure of one object must not stop the others.
@@ -305,7 +305,7 @@ class Bucket:
         changed = failure.absent or failure.status in {412, 416}
         return OSError(errno.EIO, "it changed while it was read" if changed else f"the bucket {failure.reason}")
 
-    def _unavailable(self, verb: str, failure: Failure) -> Unavailable:
+    def _unavailable(self, verb: str, failure: RequestFailure) -> Unavailable:
         """Build the error for a bucket that cannot be listed or read. ``verb`` is "list" or "read"."""
         hint = "check the bucket's address and credentials in [[files]]; the stored files are kept"
         return Unavailable(f"cannot {verb} {self._url}: the bucket {failure.reason}", hint=hint)

@@ -36,7 +36,7 @@ from threefold.storage.files.catalogue import Catalogue, LostListError
 from threefold.storage.files.choice import Lineage, Moment, new_branch
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Unstored
+from threefold.storage.files.objects import NEVER_SCANNED, Completeness, JournalEntry, Unstored
 from threefold.storage.files.packing import Packer
 from threefold.storage.files.version import Kind, Version, decode, encode
 from threefold.storage.quorum.parts import line_of, timeline_of
@@ -171,7 +171,7 @@ class Recorder:
         entry is sent, but the call does not wait for the entry itself. ``progress`` returns how far the set is stored
         with this entry. Raises Fenced.
         """
-        entry, own_pack = await batch.packer.entry(Entry())
+        entry, own_pack = await batch.packer.entry(JournalEntry())
         await uploads.settle()
         await self.writer.wait_for_room()
         # Nothing is awaited from here on, so the entry is checked against exactly the entries before it.
@@ -192,7 +192,7 @@ class Recorder:
                 healed = tuple((key, self._primary.now_us()) for key in self.lost)
                 self.lost = []
             now = Completeness(self.completeness.line, up_to, pending)
-            entry = Entry(
+            entry = JournalEntry(
                 records, entry.chunks, entry.containers, completeness=(now,), healed=healed, unstored=unstored
             )
             self._send(replace(entry, known_us=known_us), own_pack, batch.packer)
@@ -209,7 +209,7 @@ class Recorder:
 
     async def append_content(self, batch: Batch, uploads: Uploads) -> None:
         """Store an entry that has only the chunks of a batch, and wait until it is on two stores. Raises Fenced."""
-        entry, own_pack = await batch.packer.entry(Entry())
+        entry, own_pack = await batch.packer.entry(JournalEntry())
         await uploads.settle()
         await self.writer.wait_for_room()
         self._send(replace(entry, completeness=(self.completeness,), unstored=self._unstored), own_pack, batch.packer)
@@ -219,14 +219,14 @@ class Recorder:
         """Send an entry without files if the gaps, or the paths that the stores lack, differ from the journal's."""
         if progress().unstored != self._unstored or self.gaps.has_news:
             await self.writer.wait_for_room()
-            self._send(Entry(completeness=(self.completeness,), unstored=progress().unstored))
+            self._send(JournalEntry(completeness=(self.completeness,), unstored=progress().unstored))
 
     async def record_parents(self) -> None:
         """Send an entry without files if the owner, mode or ACL of a folder above the set has changed."""
         parents = await asyncio.to_thread(read_parents, self._set.source)
         if parents and parents != self._parents:
             await self.writer.wait_for_room()
-            self._send(Entry(completeness=(self.completeness,), unstored=self._unstored, parents=parents))
+            self._send(JournalEntry(completeness=(self.completeness,), unstored=self._unstored, parents=parents))
             self._parents = parents
 
     async def record_stop(self, progress: Callable[[], Progress]) -> None:
@@ -237,10 +237,10 @@ class Recorder:
         await self.writer.wait_for_room()
         up_to, pending, known_us, unstored = progress()
         now = Completeness(self.completeness.line, up_to, pending)
-        self._send(Entry(completeness=(now,), unstored=unstored, known_us=known_us, stopped=True))
+        self._send(JournalEntry(completeness=(now,), unstored=unstored, known_us=known_us, stopped=True))
         await self.writer.wait_for_slots(self.writer.sent)
 
-    def _send(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> None:
+    def _send(self, entry: JournalEntry, own_pack: bytes = b"", packer: Packer | None = None) -> None:
         """Hand an entry to the journal's writer, with the notices that the journal lacks, without waiting for it.
 
         ``own_pack`` has the chunks that travel inside the entry. The caller has waited for room in the writer.
@@ -371,7 +371,7 @@ async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
         raise Unavailable(f"a new history of {stores.name} began during a compaction; its files are compared again")
 
 
-def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, run: int) -> Entry:
+def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, run: int) -> JournalEntry:
     """Build the first entry of a run (slot 0), which begins a branch if the primary is on a new line.
 
     The new branch inherits versions, and its parent's completeness up to the position where the histories separate.
@@ -380,13 +380,13 @@ def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, ru
     summary = catalogue.summary
     parents = read_parents(protected.source)
     if line in summary.branches:
-        return Entry(source=protected.location, parents=parents)
+        return JournalEntry(source=protected.location, parents=parents)
     now = Moment(primary.part, primary.timeline, primary.forks, primary.position, recoveries=primary.recoveries)
     foreign = foreign_lines(catalogue, protected.source, primary.timeline)
     related = {each.line: each for each in summary.branches.values() if each.line not in foreign}
     branch = new_branch(related, now, run, primary.now_us())
     inherited = summary.completeness.get(branch.parent, Completeness(0, 0, NEVER_SCANNED))
-    return Entry(
+    return JournalEntry(
         branches=(branch,),
         completeness=(Completeness(line, min(inherited.up_to, branch.limit), inherited.pending),),
         source=protected.location,

@@ -12,7 +12,7 @@ from threefold.protect.files.sources.source import Stat
 from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Lineage, is_visible
 from threefold.storage.files.version import STAT, Flag, Kind, Version, sort_key
-from threefold.storage.files.version_table import Page, VersionTable
+from threefold.storage.files.version_table import VersionPage, VersionTable
 
 _END = b"\xff" * 301  # above every sort key
 _Status = tuple[int, ...]  # the fields of a `Stat`
@@ -45,7 +45,7 @@ class StoredFiles:
     def current(self, path: bytes) -> Version | None:
         """Return the current version of a path, or None if the path was never stored or is deleted."""
         records = self._table.records(path)
-        found = self._current(Page([path] * len(records), records)).records
+        found = self._current(VersionPage([path] * len(records), records)).records
         return versions.decode(found[0]) if found else None
 
     def is_trusted(self, version: Version) -> bool:
@@ -54,7 +54,7 @@ class StoredFiles:
 
     def files(self, tree: bytes) -> Iterator[bytes]:
         """Return the paths of the stored regular files at and below a path, in tree order."""
-        current = chain.from_iterable(map(Page.items, self._pages(tree)))
+        current = chain.from_iterable(map(VersionPage.items, self._pages(tree)))
         return (key.replace(b"\0", b"/") for key, record in current if _kind_of(record) == Kind.FILE)
 
     def with_inode(self, inode: int) -> list[Version]:
@@ -160,11 +160,11 @@ class StoredFiles:
         self._table.write("DELETE FROM reusable WHERE name = ?", [(name,) for name in released])
         self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in named])
 
-    def _pages(self, tree: bytes) -> Iterator[Page]:
+    def _pages(self, tree: bytes) -> Iterator[VersionPage]:
         """Return the keys and records of the current versions at and below a path, in tree order, a page at a time."""
         return map(self._current, self._table.pages(tree))
 
-    def _current(self, page: Page) -> Page:
+    def _current(self, page: VersionPage) -> VersionPage:
         """Return the last visible version of each key, unless it is a deletion."""
         if self._lineage:
             last = _last_visible(self._lineage, page.keys, page.records)
@@ -173,7 +173,7 @@ class StoredFiles:
         else:
             last = dict(page.items())
         exists = list(map(_kind_of, last.values()))
-        return Page(list(compress(last, exists)), list(compress(last.values(), exists)))
+        return VersionPage(list(compress(last, exists)), list(compress(last.values(), exists)))
 
 
 def _last_visible(lineage: Lineage, keys: list[bytes], records: list[bytes]) -> dict[bytes, bytes]:
@@ -201,7 +201,7 @@ def _inherited(lineage: Lineage, records: list[bytes]) -> bytes:
 class _Cursor:
     """A position among the current versions in tree order. At the end, ``key`` is `_END`."""
 
-    def __init__(self, pages: Iterator[Page], *, with_records: bool) -> None:
+    def __init__(self, pages: Iterator[VersionPage], *, with_records: bool) -> None:
         """Position the cursor at the first version in ``pages``. Only `version` needs the records, which cost time."""
         self._pages = pages
         self._with_records = with_records

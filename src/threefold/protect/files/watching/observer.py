@@ -26,7 +26,7 @@ from threefold.protect.files.sources.changes import Noticed, Stamp, is_within
 from threefold.protect.files.sources.folder import Folder
 from threefold.protect.files.sources.source import Source
 from threefold.protect.files.watching.watch import Happened, Usage, Watch
-from threefold.storage.files.choice import Forks, Recovery
+from threefold.storage.files.choice import Forks, RecoveryRecord
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
 
@@ -83,7 +83,7 @@ class Primary:
     forks: Forks
     position: int
     ahead_us: int = 0
-    recoveries: tuple[Recovery, ...] = ()  # those that the history file of the timeline records
+    recoveries: tuple[RecoveryRecord, ...] = ()  # those that the history file of the timeline records
 
     def now_us(self) -> int:
         """Return the present time by the primary's clock, in microseconds since 1970."""

@@ -24,7 +24,7 @@ from threefold.recover.attack.unhide.version_rules import contents, from_moment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.versions import BucketVersions, RequestFailed
 from threefold.storage.verification import verify_object
 
@@ -99,7 +99,7 @@ class LogIdentity:
     """What one store says about its log, in all versions. Nothing of it is authenticated yet."""
 
     formats: list[Format] = field(default_factory=list)
-    wrapped: dict[bytes, Version] = field(default_factory=dict)  # each well-formed body, with its oldest version
+    wrapped: dict[bytes, ObjectVersion] = field(default_factory=dict)  # each well-formed body, with its oldest version
 
 
 async def read_identity(bucket: BucketVersions, since: datetime | None) -> LogIdentity:
@@ -187,8 +187,8 @@ async def require_one_log(
 
 
 async def _readable(
-    bucket: BucketVersions, versions: Sequence[Version], length: int | None = None
-) -> AsyncIterator[tuple[Version, bytes]]:
+    bucket: BucketVersions, versions: Sequence[ObjectVersion], length: int | None = None
+) -> AsyncIterator[tuple[ObjectVersion, bytes]]:
     """Read the versions, and skip those that their writer has made unreadable. Raises if that is all of them."""
     refusals = []
     for version in versions:
@@ -202,7 +202,7 @@ async def _readable(
         raise refusals[0]
 
 
-def _small_versions(histories: Sequence[History], since: datetime | None) -> list[Version]:
+def _small_versions(histories: Sequence[History], since: datetime | None) -> list[ObjectVersion]:
     """Return the versions, from the one current at ``since``, that are small enough for a format or a key."""
     return [each for history in histories for each in contents(from_moment(history, since)) if each.size <= _MAX_BYTES]
 

@@ -14,7 +14,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.recover.attack.unhide.authenticity import verify
 from threefold.recover.attack.unhide.version_rules import Authentic, contents
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.versions import BucketVersions, RequestFailed
 from threefold.storage.vault import manifest
 
@@ -104,7 +104,7 @@ class KeyRepair:
         if await self.first_authentic(contents(history[-1:])) is None:
             await self.hide(history)
 
-    async def first_authentic(self, versions: Iterable[Version]) -> Authentic | None:
+    async def first_authentic(self, versions: Iterable[ObjectVersion]) -> Authentic | None:
         """Return the first of these versions of one key that passes its verification, or None."""
         unverified = unreadable = ""
         for version in versions:
@@ -127,7 +127,7 @@ class KeyRepair:
             self.outcome.unreadable.append(unreadable)
         return None
 
-    async def read(self, version: Version, *, length: int | None = None) -> bytes | None:
+    async def read(self, version: ObjectVersion, *, length: int | None = None) -> bytes | None:
         """Return the bytes of a version, or None if its writer has made it unreadable. Raises RequestFailed.
 
         A denied read counts as unreadable only if the key has a readable version, or the version is from ``since`` on.

@@ -35,7 +35,7 @@ from threefold.storage.kinds import LASTING_BEACONS, Care, prefixes_with
 from threefold.storage.quorum import intake, object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, ObjectKind, claimed_log
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.versions import BucketVersions, NoVersions, RequestFailed
 from threefold.storage.vault import delete_intents, manifest, pack
 
@@ -78,7 +78,7 @@ class StorePass:
         self._prunes = version_rules.Prunes()
         self._cover = version_rules.SegmentCover()
         self._needed_packs: set[str] = set()
-        self._manifests: dict[History, Version] = {}  # with the version to restore
+        self._manifests: dict[History, ObjectVersion] = {}  # with the version to restore
         self._logs: set[int] = set()  # of authentic objects
         self._started = 0  # the highest epoch with an authentic object
         self._slot_zeros = 0

@@ -25,7 +25,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.storage.quorum.objects import Header
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
 from threefold.storage.quorum.parts import part_of
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.object_version import History, ObjectVersion
 
 MAX_UNUSED_EPOCHS: Final = 100  # a reader passes so many claims without a log in a moment
 _MAX_PRUNE: Final = timedelta(days=1)  # then the next prune removes the intent of a killed one
@@ -34,7 +34,7 @@ _MAX_PRUNE: Final = timedelta(days=1)  # then the next prune removes the intent 
 class Authentic(NamedTuple):
     """A version that has passed its verification."""
 
-    version: Version
+    version: ObjectVersion
     body: bytes
 
 
@@ -44,7 +44,7 @@ def from_moment(history: History, since: datetime | None) -> History:
     return history[max(earlier, default=0) :]
 
 
-def contents(history: History) -> list[Version]:
+def contents(history: History) -> list[ObjectVersion]:
     """Return the versions of a key that are not delete markers, the oldest first."""
     return [each for each in history if not each.is_marker]
 
@@ -83,7 +83,7 @@ class Prunes:
 
     periods: dict[str, list[tuple[datetime, datetime]]] = field(default_factory=dict)
 
-    def add(self, intent: History, written: Version, keys: Iterable[str]) -> None:
+    def add(self, intent: History, written: ObjectVersion, keys: Iterable[str]) -> None:
         """Record that a prune was deleting ``keys`` from the writing of its intent until the intent's removal.
 
         The period lasts at most `_MAX_PRUNE`.
@@ -93,7 +93,7 @@ class Prunes:
         for key in keys:
             self.periods.setdefault(key, []).append((written.at, end))
 
-    def deleted_versions(self, history: History) -> list[Version]:
+    def deleted_versions(self, history: History) -> list[ObjectVersion]:
         """Return the versions of a key that lie below a delete marker from the time of a prune of that key.
 
         The prune may have deleted them. It has not if one of them is locked: an intent also names spared keys.

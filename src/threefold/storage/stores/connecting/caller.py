@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,7 +17,7 @@ class Caller:
     ``at_end`` closes connections when the work ends. Until then, stores that are opened again need no further login.
     """
 
-    role: Role = Role.URGENT
+    role: CallerRole = CallerRole.URGENT
     note: Callable[[str], None] = lambda _: None
     at_end: AsyncExitStack | None = None
 
@@ -26,7 +26,7 @@ CALLER: ContextVar[Caller] = ContextVar("caller", default=Caller())  # noqa: B03
 
 
 @asynccontextmanager
-async def connecting_as(role: Role, note: Callable[[str], None] = lambda _: None) -> AsyncIterator[None]:
+async def connecting_as(role: CallerRole, note: Callable[[str], None] = lambda _: None) -> AsyncIterator[None]:
     """Declare the role of the work in this context, and keep its connections open until it ends."""
     async with AsyncExitStack() as at_end:
         at_end.callback(CALLER.reset, CALLER.set(Caller(role, note, at_end)))

@@ -39,7 +39,14 @@ from threefold.kernel.network.resolver import addresses_of, is_name, numeric
 from threefold.kernel.output.notes import Waiting
 from threefold.storage.stores.connecting import policy
 from threefold.storage.stores.connecting.caller import CALLER
-from threefold.storage.stores.connecting.policy import Attempt, History, Hold, Outcome, Role, Streak
+from threefold.storage.stores.connecting.policy import (
+    AttemptOutcome,
+    CallerRole,
+    ConnectionAttempt,
+    ConnectionHold,
+    ServerHistory,
+    Streak,
+)
 from threefold.storage.stores.connections import CONNECTIONS
 from threefold.storage.stores.transfer import Peer
 
@@ -48,7 +55,7 @@ _MAX_BYTES: Final = 32 << 10
 _LOCK_TRIES: Final = 50  # of a millisecond each: any user can hold the lock, and so can a stopped process
 _SO_NETNS_COOKIE: Final = 71
 
-_unsaved: dict[Path, History] = {}
+_unsaved: dict[Path, ServerHistory] = {}
 
 MAX_WAIT_S: Final = 300.0  # of a command for its turn
 _OTHER_USERS_S: Final = 45.0  # the files of users that are not trusted hold a command back for at most this long
@@ -60,7 +67,7 @@ _TURN_VALID_S: Final = 2.0  # for the requests that have waited for a turn, unti
 _LOOKUP_VALID_S: Final = 10.0  # for the requests that have waited for a lookup
 
 
-class Ledger:
+class AttemptLedger:
     """The files about one server."""
 
     def __init__(self, host: str, port: int, clock: Clock) -> None:
@@ -70,7 +77,7 @@ class Ledger:
         self._prefix = f"threefold-attempts-{server}-"
         self._own = self._folder / f"{self._prefix}{os.geteuid()}"
 
-    def read(self, *, with_others: bool = True) -> History:
+    def read(self, *, with_others: bool = True) -> ServerHistory:
         """Return the machine's history. Without ``with_others``, it has only the files that are trusted."""
         trusted = {self._own.name, f"{self._prefix}0"}
         histories = [self._read_own(), *map(self._read_file, trusted - {self._own.name})]
@@ -80,7 +87,7 @@ class Ledger:
             histories += [policy.untrusted(self._read_file(name), self._clock.monotonic()) for name in others]
         return policy.merged(histories)
 
-    def update(self, change: Callable[[History], History]) -> None:
+    def update(self, change: Callable[[ServerHistory], ServerHistory]) -> None:
         """Replace this user's history by what ``change`` makes of it. Other processes wait meanwhile."""
         with self._locked():
             before = self._read_own()
@@ -92,11 +99,11 @@ class Ledger:
             except OSError:
                 _unsaved[self._own] = after
 
-    def _read_own(self) -> History:
+    def _read_own(self) -> ServerHistory:
         """Return this user's history, with what this process could not write."""
-        return policy.merged([_unsaved.get(self._own, History()), self._read_file(self._own.name)])
+        return policy.merged([_unsaved.get(self._own, ServerHistory()), self._read_file(self._own.name)])
 
-    def _read_file(self, name: str) -> History:
+    def _read_file(self, name: str) -> ServerHistory:
         """Read a history. It is empty unless the file is valid, and belongs to the user that its name ends with."""
         with (
             suppress(OSError, ValueError, TypeError, AttributeError, OverflowError, RecursionError),
@@ -105,7 +112,7 @@ class Ledger:
             found = os.fstat(descriptor)
             if stat.S_ISREG(found.st_mode) and found.st_nlink <= 1 and name == f"{self._prefix}{found.st_uid}":
                 return _decode(os.read(descriptor, _MAX_BYTES), self._clock.monotonic())
-        return History()
+        return ServerHistory()
 
     @contextmanager
     def _locked(self) -> Iterator[None]:
@@ -120,7 +127,7 @@ class Ledger:
             yield
 
 
-def _decode(content: bytes, now: float) -> History:
+def _decode(content: bytes, now: float) -> ServerHistory:
     """Parse a file. Raises an error for an invalid one, and for one with a time that has not come yet."""
 
     def past(value: Any) -> float:
@@ -129,10 +136,12 @@ def _decode(content: bytes, now: float) -> History:
         return float(value)
 
     attempts, streaks, limited_at, address, address_at = json.loads(content)
-    return History(
-        attempts=tuple(Attempt(past(at), Outcome(outcome), str(login)) for at, outcome, login in attempts),
+    return ServerHistory(
+        attempts=tuple(
+            ConnectionAttempt(past(at), AttemptOutcome(outcome), str(login)) for at, outcome, login in attempts
+        ),
         streaks={
-            name: Streak(past(at), Outcome(outcome), past(since), past(banned_at))
+            name: Streak(past(at), AttemptOutcome(outcome), past(since), past(banned_at))
             for name, (at, outcome, since, banned_at) in streaks.items()
         },
         limited_at=past(limited_at),
@@ -150,10 +159,10 @@ def _network_namespace() -> str:
     return ""
 
 
-class Held(OSError):
+class AttemptHeld(OSError):
     """The policy allows no attempt now, or the last one has failed at what seems to be a firewall's limit."""
 
-    def __init__(self, hold: Hold) -> None:
+    def __init__(self, hold: ConnectionHold) -> None:
         super().__init__("no attempt to connect is allowed now")
         self.hold = hold
 
@@ -166,7 +175,7 @@ class Dialer:
         self.port = port
         self.paused_until = -inf  # as far as this object has seen
         self._clock = clock
-        self._ledger = Ledger(host, port, clock)
+        self._ledger = AttemptLedger(host, port, clock)
         self._held_since: float | None = None
         self._late_lookups: set[asyncio.Task[list[str]]] = set()
         self._looked_up: list[str] | None = None  # the result of the last lookup; empty if it has failed
@@ -178,19 +187,19 @@ class Dialer:
         A pool opens many connections, so only a change is recorded.
         """
         known = self._ledger.read(with_others=False)
-        if hold := policy.hold(known, Role.POOL, "", self._clock.monotonic(), has_tried=True):
+        if hold := policy.hold(known, CallerRole.POOL, "", self._clock.monotonic(), has_tried=True):
             self.paused_until = hold.until
             raise FirewallRefusal
         self.paused_until = -inf
         try:
             connected = await self._connect(known.address, lambda: None)
         except FirewallRefusal:
-            self._record(Outcome.REJECTED)
+            self._record(AttemptOutcome.REJECTED)
             raise
         try:
             address = numeric(connected.getpeername())
             if known.port.is_failing:
-                self._record(Outcome.OK)
+                self._record(AttemptOutcome.OK)
             yield connected
         except BaseException as error:
             connected.close()
@@ -201,7 +210,7 @@ class Dialer:
             self._remember(address)
 
     async def in_turn(
-        self, role: Role, login: str, seconds: float, *, has_tried: bool, on_decided: Callable[[], None]
+        self, role: CallerRole, login: str, seconds: float, *, has_tried: bool, on_decided: Callable[[], None]
     ) -> socket.socket:
         """Return a connected socket for a login, within ``seconds`` for each attempt. Raises OSError, such as Held.
 
@@ -217,29 +226,31 @@ class Dialer:
                 if not port.is_banned:
                     raise
                 if self._clock.monotonic() >= give_up_at:
-                    raise Held(Hold(port.at + policy.WINDOW_S, port.outcome, is_limit=True)) from None
+                    raise AttemptHeld(ConnectionHold(port.at + policy.WINDOW_S, port.outcome, is_limit=True)) from None
 
-    def record_login(self, login: str, outcome: Outcome, address: str) -> None:
+    def record_login(self, login: str, outcome: AttemptOutcome, address: str) -> None:
         """Record how a login has ended. ``address`` is where the server has shown its key, or empty if it has not."""
         now = self._clock.monotonic
         self._ledger.update(lambda own: policy.with_login(own, self._ledger.read(), login, outcome, now()))
         self._remember(address)
 
-    async def await_room(self, role: Role) -> None:
+    async def await_room(self, role: CallerRole) -> None:
         """Wait until a process could connect in this role, for two windows at most, without taking that turn."""
-        with suppress(Held):
+        with suppress(AttemptHeld):
             decide = partial(self._decide, role, "", has_tried=False)
             await self._await_turn(decide, self._clock.monotonic() + 2 * policy.WINDOW_S)
 
-    async def _await_turn(self, ask: Callable[[], Attempt | Hold], give_up_at: float) -> Attempt:
+    async def _await_turn(
+        self, ask: Callable[[], ConnectionAttempt | ConnectionHold], give_up_at: float
+    ) -> ConnectionAttempt:
         """Ask until the answer is an attempt, if waiting is likely to help. Raises Held."""
         turn = ask()
         noted_until = -inf
         with CONNECTIONS.allowing_for(_TURN_VALID_S):
-            while isinstance(turn, Hold):
+            while isinstance(turn, ConnectionHold):
                 now = self._clock.monotonic()
                 if not turn.is_limit or now >= give_up_at:
-                    raise Held(turn)
+                    raise AttemptHeld(turn)
                 if now > noted_until and turn.until - now > 1:
                     noted_until = turn.until
                     text = f"waiting {ceil(turn.until - now)} s for {self.host}, whose firewall seems to limit logins"
@@ -248,37 +259,43 @@ class Dialer:
                 turn = ask()
         return turn
 
-    def _decide(self, role: Role, login: str, *, has_tried: bool) -> Attempt | Hold:
+    def _decide(self, role: CallerRole, login: str, *, has_tried: bool) -> ConnectionAttempt | ConnectionHold:
         """Return the attempt that the policy allows now, or why there is none."""
         trusted = self._ledger.read(with_others=False)
         now = self._clock.monotonic()
         held_since = trusted.port.at if trusted.port.is_failing else self._held_since or now
         known = self._ledger.read()
-        if role is Role.URGENT or now - held_since >= _OTHER_USERS_S:
+        if role is CallerRole.URGENT or now - held_since >= _OTHER_USERS_S:
             known = policy.with_successes(trusted, known)
         hold = policy.hold(known, role, login, now, has_tried=has_tried)
-        if role is not Role.SPARE:
+        if role is not CallerRole.SPARE:
             self._held_since = (self._held_since or now) if hold else None
-        return hold or Attempt(self._clock.monotonic(), Outcome.PENDING, login)
+        return hold or ConnectionAttempt(self._clock.monotonic(), AttemptOutcome.PENDING, login)
 
-    def _take_turn(self, role: Role, login: str, *, has_tried: bool) -> Attempt | Hold:
+    def _take_turn(self, role: CallerRole, login: str, *, has_tried: bool) -> ConnectionAttempt | ConnectionHold:
         """Record the start of an attempt if the policy allows one, so that no other process takes the same turn."""
-        turn: Attempt | Hold
+        turn: ConnectionAttempt | ConnectionHold
         held_since = self._held_since
 
-        def take(own: History) -> History:
+        def take(own: ServerHistory) -> ServerHistory:
             nonlocal turn
             self._held_since = held_since
             turn = self._decide(role, login, has_tried=has_tried)
-            return policy.with_attempt(own, turn, turn.at) if isinstance(turn, Attempt) else own
+            return policy.with_attempt(own, turn, turn.at) if isinstance(turn, ConnectionAttempt) else own
 
         turn = self._decide(role, login, has_tried=has_tried)
-        if isinstance(turn, Attempt):  # a process that has to wait needs no lock
+        if isinstance(turn, ConnectionAttempt):  # a process that has to wait needs no lock
             self._ledger.update(take)
         return turn
 
     async def _make(
-        self, attempt: Attempt, role: Role, seconds: float, on_decided: Callable[[], None], *, has_tried: bool
+        self,
+        attempt: ConnectionAttempt,
+        role: CallerRole,
+        seconds: float,
+        on_decided: Callable[[], None],
+        *,
+        has_tried: bool,
     ) -> socket.socket:
         """Make the attempt, and record its outcome. Raises OSError."""
         known = self._ledger.read()
@@ -305,12 +322,12 @@ class Dialer:
             raise
         except asyncio.CancelledError:
             if self._clock.monotonic() - sent_at >= _SILENT_S:
-                self._record(Outcome.SILENT, attempt)
+                self._record(AttemptOutcome.SILENT, attempt)
             raise
         finally:
             for timer in timers:
                 timer.cancel()
-        self._record(Outcome.OK, attempt)
+        self._record(AttemptOutcome.OK, attempt)
         return connected
 
     async def _connect(self, remembered: str, on_sent: Callable[[], None]) -> socket.socket:
@@ -348,10 +365,10 @@ class Dialer:
             if self._looked_up and remembered and remembered not in self._looked_up:
                 self._remember(self._looked_up[0])
 
-    def _record(self, outcome: Outcome | None, attempt: Attempt | None = None) -> None:
+    def _record(self, outcome: AttemptOutcome | None, attempt: ConnectionAttempt | None = None) -> None:
         """Record the outcome of a TCP connection, or None if no packet has left this machine."""
 
-        def change(own: History) -> History:
+        def change(own: ServerHistory) -> ServerHistory:
             known = self._ledger.read()
             now = self._clock.monotonic()
             if attempt:
@@ -369,8 +386,8 @@ class Dialer:
             self._ledger.update(lambda own: replace(own, address=address, address_at=self._clock.monotonic()))
 
 
-def _outcome_of(error: OSError) -> Outcome:
+def _outcome_of(error: OSError) -> AttemptOutcome:
     """Classify the error of a connection that was tried."""
     if isinstance(error, FirewallRefusal):
-        return Outcome.REJECTED
-    return Outcome.SILENT if isinstance(error, TimeoutError) else Outcome.CLOSED
+        return AttemptOutcome.REJECTED
+    return AttemptOutcome.SILENT if isinstance(error, TimeoutError) else AttemptOutcome.CLOSED

@@ -15,10 +15,16 @@ from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import IDLE_S, Connection, acquire_link
+from threefold.storage.stores.sftp.connection import IDLE_S, SshConnection, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require, require_extensions
-from threefold.storage.stores.sftp.folder import Folder, is_part_of_key, read_entries, require_synced, sync_requests
-from threefold.storage.stores.sftp.login import Login, experience_of, login_of
+from threefold.storage.stores.sftp.folder import (
+    RemoteFolder,
+    is_part_of_key,
+    read_entries,
+    require_synced,
+    sync_requests,
+)
+from threefold.storage.stores.sftp.login import SshLogin, experience_of, login_of
 from threefold.storage.stores.sftp.session import Exchange
 
 _MARKER_TEXT: Final = b"This file shows Threefold that the store's disk is mounted. Do not delete it.\n"
@@ -27,9 +33,9 @@ _MARKER_TEXT: Final = b"This file shows Threefold that the store's disk is mount
 async def fetch_host_key(config: StoreConfig) -> str:
     """Return the key that the server shows, for a person to confirm. This does not log in. Raises Unavailable."""
     address = sftp_address(config.name, config.url)
-    trusting_none = Login(address.user, address.host, address.port, silence_s=config.log_timeout)
+    trusting_none = SshLogin(address.user, address.host, address.port, silence_s=config.log_timeout)
     experience_of(trusting_none, SystemClock()).has_tried = False
-    connection = Connection(trusting_none, SystemClock(), CALLER.get().role, IDLE_S)
+    connection = SshConnection(trusting_none, SystemClock(), CALLER.get().role, IDLE_S)
     try:
         await connection.session(is_bulk=False)
     except SftpFailure as failure:
@@ -46,7 +52,7 @@ async def declare_empty(config: StoreConfig) -> bool:
     A folder with a ``format`` object would vote at once, although it may be an incomplete copy. That raises BadInput.
     Raises Unavailable if the server cannot be a store.
     """
-    folder = Folder(sftp_address(config.name, config.url).folder)
+    folder = RemoteFolder(sftp_address(config.name, config.url).folder)
     async with _exchange(config) as exchange:
         marker, log = await exchange.in_order(packets.stat(folder.marker), packets.stat(folder.path("format")))
         if marker.ok:
@@ -76,7 +82,9 @@ async def stores_below(config: StoreConfig) -> list[str]:
         if opened.is_missing:
             return []
         names = sorted(filter(is_part_of_key, await read_entries(opened, exchange.in_order)))
-        markers = await exchange.in_order(*(packets.stat(Folder(posixpath.join(root, each)).marker) for each in names))
+        markers = await exchange.in_order(
+            *(packets.stat(RemoteFolder(posixpath.join(root, each)).marker) for each in names)
+        )
     return [name for name, marker in zip(names, markers, strict=True) if marker.ok]
 
 

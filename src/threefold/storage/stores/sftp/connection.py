@@ -34,12 +34,12 @@ from threefold.kernel.network.tcp import discard_on_close, inode_of
 from threefold.storage.line import carrier
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.connecting.caller import CALLER
-from threefold.storage.stores.connecting.policy import Role
+from threefold.storage.stores.connecting.policy import CallerRole
 from threefold.storage.stores.connections import CONNECTIONS, seconds_since
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.failures import CLOSED, NO_SFTP_HINT, SILENT, NotTried, SftpFailure, WrongServer
-from threefold.storage.stores.sftp.login import Handshake, Login, experience_of, login_of
-from threefold.storage.stores.sftp.session import Session
+from threefold.storage.stores.sftp.login import Handshake, SshLogin, experience_of, login_of
+from threefold.storage.stores.sftp.session import SftpSession
 
 _LOOK_INTERVAL_S: Final = 0.5
 _LOGIN_S: Final = 30.0  # for a server that has shown its key: it may wait for DNS, or for a disk to spin up
@@ -57,10 +57,10 @@ _NEED_INTERVAL_S: Final = 0.2
 _ASK_INTERVAL_S: Final = 0.1  # after a failure, the policy is asked this often at most
 
 
-class Connection:
+class SshConnection:
     """A connection that begins to log in at once."""
 
-    def __init__(self, login: Login, clock: Clock, role: Role, idle_s: float) -> None:
+    def __init__(self, login: SshLogin, clock: Clock, role: CallerRole, idle_s: float) -> None:
         """Start to connect. The connection closes itself after ``idle_s`` without a request."""
         CONNECTIONS.observe([login.port])
         self.handshake = Handshake(login, role, clock)
@@ -70,11 +70,11 @@ class Connection:
         self._clock = clock
         self._idle_s = idle_s
         self._failure: SftpFailure | None = None
-        self._sessions: list[Session] = []
+        self._sessions: list[SftpSession] = []
         self._first = asyncio.create_task(self._connect())
         self._first.add_done_callback(lambda _: self.handshake.is_admitted.set())
         self.not_opened: tuple[SftpFailure, float] | None = None  # why and when the attempt has failed
-        self._bulk: asyncio.Task[Session] | None = None
+        self._bulk: asyncio.Task[SftpSession] | None = None
         self._used_at = clock.monotonic()
         self._watcher = asyncio.create_task(self._watch())
 
@@ -89,7 +89,7 @@ class Connection:
         ssh = self.handshake.ssh
         return None if ssh is None or ssh.is_closed() else ssh.get_extra_info("socket")
 
-    async def session(self, *, is_bulk: bool) -> Session:
+    async def session(self, *, is_bulk: bool) -> SftpSession:
         """Return the session for large or for small requests. Raises SftpFailure."""
         self._used_at = self._clock.monotonic()
         first = await self._opened(self._first)
@@ -98,7 +98,7 @@ class Connection:
         self._bulk = self._bulk or asyncio.create_task(self._open_bulk(first))
         return await self._opened(self._bulk)
 
-    async def _opened(self, opening: asyncio.Task[Session | None]) -> Session:
+    async def _opened(self, opening: asyncio.Task[SftpSession | None]) -> SftpSession:
         """Wait for a session. It continues to open if the caller is cancelled."""
         if not opening.done():
             await asyncio.wait([opening])
@@ -106,7 +106,7 @@ class Connection:
             raise (self._failure or SftpFailure(CLOSED)).copy()
         return session
 
-    async def _connect(self) -> Session | None:
+    async def _connect(self) -> SftpSession | None:
         """Log in, and open the first session. Returns None after a failure."""
         try:
             await self.handshake.run()
@@ -128,7 +128,7 @@ class Connection:
         if self.extends_deadlines and is_answering and _QUICK_LOGIN_S < took_s < self._login.silence_s:
             CONNECTIONS.note_login(took_s)
 
-    async def _open_bulk(self, first: Session) -> Session:
+    async def _open_bulk(self, first: SftpSession) -> SftpSession:
         """Open the second session, or return the first if the server allows only one."""
         try:
             async with asyncio.timeout(_LOGIN_S):
@@ -136,11 +136,11 @@ class Connection:
         except (SftpFailure, TimeoutError):
             return first
 
-    async def _open(self, queue_s: float) -> Session:
+    async def _open(self, queue_s: float) -> SftpSession:
         """Start SFTP on a new channel."""
         if (ssh := self.handshake.ssh) is None:
             raise SftpFailure(CLOSED)
-        session = Session(queue_s, self._clock)
+        session = SftpSession(queue_s, self._clock)
         try:
             await ssh.create_session(lambda: session, subsystem="sftp", encoding=None, window=_RECEIVE_BYTES)
             await session.start()
@@ -233,36 +233,36 @@ class Connection:
             self.handshake.ssh.abort()
 
 
-class Link:
+class SshLink:
     """The connection of one login in one event loop, which is opened again when it has ended."""
 
-    def __init__(self, login: Login, clock: Clock) -> None:
+    def __init__(self, login: SshLogin, clock: Clock) -> None:
         self.loop = asyncio.get_running_loop()
         self.users = 0
         self._kept_by: AsyncExitStack | None = None
         self._login = login
         self._clock = clock
-        self._connection: Connection | None = None
-        self._paced: Connection | None = None
+        self._connection: SshConnection | None = None
+        self._paced: SshConnection | None = None
         self._paced_for: carrier.Transfer | None = None
         self._paced_turn = asyncio.Lock()
         self._paced_refused_at = -inf
 
-    async def session(self, *, is_bulk: bool) -> Session:
+    async def session(self, *, is_bulk: bool) -> SftpSession:
         """Return the session for large or for small requests. Raises SftpFailure."""
         connection = self.connection()
         if connection.not_opened:
             await self._clock.sleep(0)  # a caller that repeats its request must not block the event loop
         return await connection.session(is_bulk=is_bulk)
 
-    def connection(self) -> Connection:
+    def connection(self) -> SshConnection:
         """Return the connection, which begins to open if necessary. One that has just failed to open is kept."""
         last = self._connection
         if last and last.not_opened and self._clock.monotonic() - last.not_opened[1] < _ASK_INTERVAL_S:
             return last
         if last and not last.has_ended:
             return last
-        self._connection = Connection(self._login, self._clock, CALLER.get().role, IDLE_S)
+        self._connection = SshConnection(self._login, self._clock, CALLER.get().role, IDLE_S)
         self._connection.extends_deadlines = last is None or last.was_idle
         self._paced_refused_at = -inf
         return self._connection
@@ -274,7 +274,7 @@ class Link:
             self._connection.not_opened = None
 
     @asynccontextmanager
-    async def paced_session(self) -> AsyncIterator[Session]:
+    async def paced_session(self) -> AsyncIterator[SftpSession]:
         """Provide a session for this task's upload, if possible on a connection that carries nothing else."""
         await self.session(is_bulk=False)  # a server that is away, or refuses the login, gets no second attempt
         if await self._take_paced_turn():
@@ -289,7 +289,7 @@ class Link:
 
     async def _take_paced_turn(self) -> bool:
         """Wait for the second connection. Returns False as soon as this task's upload is too urgent to queue there."""
-        while (transfer := carrier.CURRENT.get()) and transfer.need() is not carrier.Need.AWAITED:
+        while (transfer := carrier.CURRENT.get()) and transfer.need() is not carrier.Urgency.AWAITED:
             if self._paced_for and transfer.need() < self._paced_for.need():
                 break
             with suppress(TimeoutError):
@@ -299,13 +299,13 @@ class Link:
                 return True
         return False
 
-    async def _open_paced(self) -> Session | None:
+    async def _open_paced(self) -> SftpSession | None:
         """Return a session of the second connection, and announce its socket. Returns None if that is refused."""
         if self._clock.monotonic() - self._paced_refused_at < _PACED_PAUSE_S:
             return None
         await self.session(is_bulk=False)  # the server may have gone while this upload waited
         if self._paced is None or self._paced.has_ended:
-            self._paced = Connection(self._login, self._clock, Role.SPARE, _PACED_IDLE_S)
+            self._paced = SshConnection(self._login, self._clock, CallerRole.SPARE, _PACED_IDLE_S)
         connection = self._paced
         try:
             session = await connection.session(is_bulk=True)
@@ -333,12 +333,12 @@ class Link:
             await asyncio.gather(*(each.close() for each in connections))
 
 
-_links: Final[WeakValueDictionary[tuple[Login, asyncio.AbstractEventLoop], Link]] = WeakValueDictionary()
+_links: Final[WeakValueDictionary[tuple[SshLogin, asyncio.AbstractEventLoop], SshLink]] = WeakValueDictionary()
 
 
-def acquire_link(login: Login, clock: Clock) -> Link:
+def acquire_link(login: SshLogin, clock: Clock) -> SshLink:
     """Return the running event loop's link for a login. The caller releases it."""
-    link = _links.setdefault((login, asyncio.get_running_loop()), Link(login, clock))
+    link = _links.setdefault((login, asyncio.get_running_loop()), SshLink(login, clock))
     link.users += 1
     if at_end := CALLER.get().at_end:
         link.keep(at_end)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from threefold.storage.stores.sftp.packets import FSYNC, HARDLINK, POSIX_RENAME, Reply, Status
+from threefold.storage.stores.sftp.packets import FSYNC, HARDLINK, POSIX_RENAME, SftpReply, Status
 from threefold.storage.stores.store import Obstructed, Trouble, Unknown
 
 # In a hint, {store} stands for the store's name.
@@ -85,13 +85,13 @@ class ObstructedFailure(SftpFailure):
         self.trouble = trouble
 
 
-def require_rights(reply: Reply, path: str, trouble: Trouble) -> None:
+def require_rights(reply: SftpReply, path: str, trouble: Trouble) -> None:
     """Raise that ``path`` has this trouble if the server has denied a request."""
     if reply.status == Status.PERMISSION_DENIED:
         raise ObstructedFailure(path, trouble)
 
 
-def require(reply: Reply, action: str) -> Reply:
+def require(reply: SftpReply, action: str) -> SftpReply:
     """Return a successful reply. Otherwise raise that the store cannot do ``action``, such as "read a file"."""
     if reply.ok:
         return reply

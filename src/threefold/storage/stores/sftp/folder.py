@@ -28,9 +28,9 @@ from threefold.storage.stores.sftp.failures import (
     require,
     require_rights,
 )
-from threefold.storage.stores.sftp.packets import Attributes, Reply, Request, Status
-from threefold.storage.stores.sftp.session import Exchange, Session
-from threefold.storage.stores.store import Obstacle, Trouble, Unmarked
+from threefold.storage.stores.sftp.packets import FileAttributes, SftpReply, SftpRequest, Status
+from threefold.storage.stores.sftp.session import Exchange, SftpSession
+from threefold.storage.stores.store import Trouble, Unmarked, UnusablePath
 
 TEMPORARY: Final = ".tmp-"  # the beginning of a temporary file's name
 ABANDONED_S: Final = 600  # a temporary file or an empty folder that has not changed for this long is removed
@@ -39,7 +39,7 @@ _MAX_READDIRS: Final = 16  # in one round trip; OpenSSH answers each with 100 en
 _MAX_OBSTACLES: Final = 100
 
 
-class Folder:
+class RemoteFolder:
     """What one client knows about the store's folder."""
 
     def __init__(self, root: str) -> None:
@@ -68,7 +68,7 @@ class Folder:
             folders.append(posixpath.join(folders[-1], part))
         return folders
 
-    async def while_marked(self, exchange: Exchange, *requests: Request) -> list[Reply]:
+    async def while_marked(self, exchange: Exchange, *requests: SftpRequest) -> list[SftpReply]:
         """Perform requests in order, and return their replies only if the marker was there before and after them."""
         before, *replies, after = await exchange.in_order(self._find_marker, *requests, self._find_marker)
         for found in (before, after):
@@ -82,19 +82,19 @@ class Folder:
         self.room = None
         return SftpFailure(f"has no marker in {self.root}: its disk may be unmounted", UNMARKED_HINT, Unmarked)
 
-    def room_requests(self, exchange: Exchange) -> list[Request]:
+    def room_requests(self, exchange: Exchange) -> list[SftpRequest]:
         """Return the request for the disk's room, or none if the server does not know it."""
         return [packets.statvfs(self.own)] if packets.STATVFS in exchange.session.extensions else []
 
-    def note_room(self, replies: Sequence[Reply]) -> None:
+    def note_room(self, replies: Sequence[SftpReply]) -> None:
         """Record the answer to `room_requests`."""
         for reply in replies:
             self.room = reply.room() if reply.ok else None
 
-    async def entries(self, exchange: Exchange, path: str) -> dict[str, Attributes]:
+    async def entries(self, exchange: Exchange, path: str) -> dict[str, FileAttributes]:
         """Return all that is in a folder of the store, and remove what interrupted clients have left there."""
 
-        async def while_searchable(*requests: Request) -> list[Reply]:
+        async def while_searchable(*requests: SftpRequest) -> list[SftpReply]:
             """OpenSSH silently omits each entry that it cannot examine: on an unmounted disk, or without the right."""
             *replies, searched = await self.while_marked(exchange, *requests, packets.stat(f"{path}/."))
             require_rights(searched, path, Trouble.UNREADABLE)
@@ -118,7 +118,7 @@ class Folder:
             exchange.send(packets.rmdir(path))
         return found
 
-    def _is_abandoned(self, attributes: Attributes) -> bool:
+    def _is_abandoned(self, attributes: FileAttributes) -> bool:
         """Decide by the server's own clock. If that errs, a create fails and is repeated; no object is harmed."""
         return attributes.modified < self.written_at - ABANDONED_S
 
@@ -133,10 +133,12 @@ def is_ignored(name: str) -> bool:
     return name in {"", "lost+found"} or name[0] in ".@#"
 
 
-async def read_entries(opened: Reply, in_order: Callable[..., Awaitable[list[Reply]]]) -> dict[str, Attributes]:
+async def read_entries(
+    opened: SftpReply, in_order: Callable[..., Awaitable[list[SftpReply]]]
+) -> dict[str, FileAttributes]:
     """Return all entries of the folder that `packets.opendir` has opened. ``in_order`` performs requests."""
     request = packets.readdir(require(opened, "list a folder").value())
-    found: dict[str, Attributes] = {}
+    found: dict[str, FileAttributes] = {}
     count = 2
     while True:
         for reply in await in_order(*[request] * count):
@@ -146,13 +148,13 @@ async def read_entries(opened: Reply, in_order: Callable[..., Awaitable[list[Rep
         count = min(2 * count, _MAX_READDIRS)
 
 
-def sync_requests(opened: Sequence[Reply]) -> list[Request]:
+def sync_requests(opened: Sequence[SftpReply]) -> list[SftpRequest]:
     """Return the requests that sync folders, from the replies to opening them. The last folder is synced first."""
     require_synced(opened)
     return [packets.fsync(each.value()) for each in reversed(opened)]
 
 
-def require_synced(replies: Sequence[Reply]) -> None:
+def require_synced(replies: Sequence[SftpReply]) -> None:
     """Raise SftpFailure if the server has failed to open or to sync a folder."""
     for reply in replies:
         if not reply.ok:
@@ -162,14 +164,14 @@ def require_synced(replies: Sequence[Reply]) -> None:
 class Inspection:
     """One walk through a store's folder. ``entries`` counts what it has seen."""
 
-    def __init__(self, session: Session, folder: Folder) -> None:
+    def __init__(self, session: SftpSession, folder: RemoteFolder) -> None:
         self._session = session
         self._folder = folder
         self._owner = 0
-        self._found: list[Obstacle] = []
+        self._found: list[UnusablePath] = []
         self.entries = 0
 
-    async def run(self) -> list[Obstacle]:
+    async def run(self) -> list[UnusablePath]:
         """Return the obstacles, in the order of their paths. Raises SftpFailure if the store does not answer."""
         with Exchange(self._session) as exchange:
             (own,) = await self._folder.while_marked(exchange, packets.stat(self._folder.own))
@@ -184,11 +186,11 @@ class Inspection:
             with Exchange(self._session) as exchange:
                 entries = await self._folder.entries(exchange, path)
         except ObstructedFailure as failure:
-            self._found.append(Obstacle(path, failure.trouble))
+            self._found.append(UnusablePath(path, failure.trouble))
             return
         self.entries += len(entries)
         if "." in entries and not self._is_ours(entries["."], stat.S_IRWXU) and await self._refuses_entries(path):
-            self._found.append(Obstacle(path, Trouble.UNWRITABLE))
+            self._found.append(UnusablePath(path, Trouble.UNWRITABLE))
         for name, attributes in sorted(entries.items()):
             key = posixpath.join(prefix, name)
             if len(self._found) >= _MAX_OBSTACLES:
@@ -198,9 +200,9 @@ class Inspection:
             if leads_to_objects(key) and not (attributes.is_file and has_key_form(key)):
                 await self._visit(key)
             elif (prefix or has_key_form(key)) and (trouble := await self._trouble_of(key, attributes)):
-                self._found.append(Obstacle(posixpath.join(self._folder.root, key), trouble))
+                self._found.append(UnusablePath(posixpath.join(self._folder.root, key), trouble))
 
-    async def _trouble_of(self, key: str, attributes: Attributes) -> Trouble | None:
+    async def _trouble_of(self, key: str, attributes: FileAttributes) -> Trouble | None:
         """Find out what is wrong with an entry that is no folder of objects."""
         path = posixpath.join(self._folder.root, key)
         if not attributes.is_file:
@@ -214,7 +216,7 @@ class Inspection:
             return Trouble.IMMUTABLE
         return None
 
-    def _is_ours(self, attributes: Attributes, rights: int) -> bool:
+    def _is_ours(self, attributes: FileAttributes, rights: int) -> bool:
         """Decide whether an entry belongs to the store's user, and gives that user these rights."""
         return attributes.owner == self._owner and attributes.mode & rights == rights
 
@@ -223,7 +225,7 @@ class Inspection:
         trial = posixpath.join(path, TEMPORARY + os.urandom(12).hex())
         return await self._refuses(packets.mkdir(trial), packets.rmdir(trial))
 
-    async def _refuses(self, *requests: Request) -> bool:
+    async def _refuses(self, *requests: SftpRequest) -> bool:
         """Perform the requests, and return whether the server denies the first one."""
         with Exchange(self._session) as exchange:
             first, *_ = await self._folder.while_marked(exchange, *requests)

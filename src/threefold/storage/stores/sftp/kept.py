@@ -17,12 +17,12 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.keeping import Keeping
-from threefold.storage.stores.object_version import History, Version
+from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import Link, acquire_link
+from threefold.storage.stores.sftp.connection import SshLink, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require
-from threefold.storage.stores.sftp.folder import Folder, is_part_of_key
+from threefold.storage.stores.sftp.folder import RemoteFolder, is_part_of_key
 from threefold.storage.stores.sftp.login import login_of
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Status
 from threefold.storage.stores.sftp.reading import read_range
@@ -39,7 +39,7 @@ _MAX_VERSIONS: Final = 5_000_000  # of one listing, which is held in memory
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ServerStatus:
+class SftpProgramStatus:
     """What threefold-sftp says about itself, with the times of its server's clock.
 
     The kept bytes and files are those of this store, as far as the server can count them in a second. The other fields
@@ -103,9 +103,9 @@ class KeptVersions:
         self.name = config.name
         self._config = config
         self._clock = clock
-        self._link: Link | None = None
+        self._link: SshLink | None = None
 
-    async def status(self) -> ServerStatus:
+    async def status(self) -> SftpProgramStatus:
         """Return the server's account of itself."""
         async with self._exchange(is_bulk=False) as (exchange, folder):
             reply = await exchange.ask(packets.kept_status(folder.root))
@@ -140,7 +140,7 @@ class KeptVersions:
                     by_key[row.key].append(row)
             return [_history_from(by_key[key]) for key in sorted(by_key)]
 
-    async def read(self, version: Version, *, start: int = 0, length: int | None = None) -> bytes:
+    async def read(self, version: ObjectVersion, *, start: int = 0, length: int | None = None) -> bytes:
         """Read a version, or up to ``length`` bytes from ``start``. It may have been removed since it was listed."""
         end = max(start, version.size if length is None else min(version.size, start + length))
         async with self._exchange(is_bulk=end - start > CHUNK_BYTES) as (exchange, folder):
@@ -158,7 +158,7 @@ class KeptVersions:
             await link.release()
 
     @asynccontextmanager
-    async def _exchange(self, *, is_bulk: bool) -> AsyncIterator[tuple[Exchange, Folder]]:
+    async def _exchange(self, *, is_bulk: bool) -> AsyncIterator[tuple[Exchange, RemoteFolder]]:
         """Provide the means for one operation, and raise its failures as Unavailable."""
         if self._link is None or self._link.loop is not asyncio.get_running_loop():
             self._link = acquire_link(login_of(self._config), self._clock)
@@ -168,7 +168,7 @@ class KeptVersions:
                 raise NoVersions(f"{self.name} {_PLAIN}", hint=_INSTALL_HINT)
             async with session.places:
                 with Exchange(session) as exchange:
-                    yield exchange, Folder(sftp_address(self.name, self._config.url).folder)
+                    yield exchange, RemoteFolder(sftp_address(self.name, self._config.url).folder)
         except SftpFailure as failure:
             answer = failure.answer(self.name)
             raise Unavailable(answer.reason, hint=answer.hint) from None
@@ -210,16 +210,16 @@ def _history_from(rows: list[_Row]) -> History:
     for row in ordered:
         is_last = row is ordered[-1]
         is_live = row.removed is None and (is_last or row.arrived not in last_removal)
-        history.append(Version(row.key, row.id, _time(row.arrived), row.size, is_current=is_live and is_last))
+        history.append(ObjectVersion(row.key, row.id, _time(row.arrived), row.size, is_current=is_live and is_last))
         if not is_live:
             at = _time(max(row.arrived, last_removal[row.arrived]))
-            history.append(Version(row.key, f"{row.id}/removed", at, is_marker=True, is_current=is_last))
+            history.append(ObjectVersion(row.key, f"{row.id}/removed", at, is_marker=True, is_current=is_last))
     return tuple(history)
 
 
-def _status_from(fields: dict[str, Any]) -> ServerStatus:
+def _status_from(fields: dict[str, Any]) -> SftpProgramStatus:
     hours = sorted((int(start), counts) for start, counts in fields["hours"].items())
-    return ServerStatus(
+    return SftpProgramStatus(
         version=fields["version"],
         period=fields["period"] // 1000 * _MICROSECOND,
         is_held=fields["held"],

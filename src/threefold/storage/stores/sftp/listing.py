@@ -16,8 +16,8 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.storage.kinds import leads_to_objects
 from threefold.storage.stores.sftp.failures import ObstructedFailure
-from threefold.storage.stores.sftp.folder import Folder, is_part_of_key
-from threefold.storage.stores.sftp.session import Exchange, Session
+from threefold.storage.stores.sftp.folder import RemoteFolder, is_part_of_key
+from threefold.storage.stores.sftp.session import Exchange, SftpSession
 from threefold.storage.stores.store import ListedObject, Page
 
 _KEEP_S: Final = 60.0  # a listing that pauses for longer reads its folder again
@@ -66,12 +66,12 @@ class _Unfinished:
 class Lister:
     """Lists the objects of one store."""
 
-    def __init__(self, folder: Folder, clock: Clock) -> None:
+    def __init__(self, folder: RemoteFolder, clock: Clock) -> None:
         self._folder = folder
         self._clock = clock
         self._unfinished: dict[str, _Unfinished] = {}
 
-    async def page(self, session: Session, prefix: str, after: str, limit: int) -> Page:
+    async def page(self, session: SftpSession, prefix: str, after: str, limit: int) -> Page:
         """Return the first ``limit`` objects under ``prefix`` whose keys follow ``after``."""
         prefix = f"{prefix.rstrip('/')}/".lstrip("/")
         oldest = self._clock.monotonic() - _KEEP_S
@@ -97,8 +97,8 @@ class Lister:
 class _Walk:
     """Collects the first ``wanted`` objects after ``after`` in ``found``. ``folders`` has those that were read."""
 
-    session: Session
-    folder: Folder
+    session: SftpSession
+    folder: RemoteFolder
     clock: Clock
     after: str
     wanted: int

@@ -25,8 +25,8 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.kernel.network.resolver import numeric
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.connecting.dialer import Dialer, Held
-from threefold.storage.stores.connecting.policy import Hold, Outcome, Role
+from threefold.storage.stores.connecting.dialer import AttemptHeld, Dialer
+from threefold.storage.stores.connecting.policy import AttemptOutcome, CallerRole, ConnectionHold
 from threefold.storage.stores.failures import BEHIND_FIREWALL, FIREWALL
 from threefold.storage.stores.sftp.address import HostKey, host_keys, sftp_address
 from threefold.storage.stores.sftp.failures import (
@@ -61,7 +61,7 @@ asyncssh.set_log_level("WARNING")  # it would log ten lines for each login
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class SshLogin:
     """All that a connection needs. Stores with equal logins share one."""
 
     user: str
@@ -90,17 +90,17 @@ class Experience:
     other_kinds: set[str] = field(default_factory=set)  # of host keys that the server has, and the settings lack
 
 
-_experiences: Final[dict[Login, Experience]] = {}
+_experiences: Final[dict[SshLogin, Experience]] = {}
 
 
-def experience_of(login: Login, clock: Clock) -> Experience:
+def experience_of(login: SshLogin, clock: Clock) -> Experience:
     """Return the process's one record for a login."""
     if login not in _experiences:
         _experiences[login] = Experience(Dialer(login.host, login.port, clock))
     return _experiences[login]
 
 
-def login_of(config: StoreConfig) -> Login:
+def login_of(config: StoreConfig) -> SshLogin:
     """Return the login of a store. Raises BadInput if its settings are incomplete, or its key cannot be read."""
     address = sftp_address(config.name, config.url)
     trusted = host_keys(config.name, config.host_key)
@@ -112,7 +112,7 @@ def login_of(config: StoreConfig) -> Login:
     except ValueError as error:
         raise BadInput(f"cannot read the key of store {config.name}: {str(error).lower()}", hint=_KEY_HINT) from None
     password = None if key else secret
-    return Login(
+    return SshLogin(
         address.user, address.host, address.port, trusted, key, password, config.log_timeout, config.bulk_timeout
     )
 
@@ -159,16 +159,18 @@ def _not_connected(error: OSError) -> SftpFailure:
     return SftpFailure(f"cannot be reached{cause}", _ADDRESS_HINT)
 
 
-def _not_tried(hold: Hold, login: Login, last: SftpFailure | None) -> NotTried:
+def _not_tried(hold: ConnectionHold, login: SshLogin, last: SftpFailure | None) -> NotTried:
     """Say why no attempt is made now. ``last`` is this process's own failure, which has the details."""
     if hold.is_limit:
         return NotTried("cannot be reached now: its firewall seems to limit connections", FIREWALL)
-    if hold.outcome is Outcome.REJECTED:
+    if hold.outcome is AttemptOutcome.REJECTED:
         return NotTried(BEHIND_FIREWALL, FIREWALL)
-    if last and isinstance(last, LoginRefused) == (hold.outcome is Outcome.LOGIN_REFUSED):
+    if last and isinstance(last, LoginRefused) == (hold.outcome is AttemptOutcome.LOGIN_REFUSED):
         return NotTried(last.reason, last.hint)
     reason = (
-        f"has refused the login of user {login.user}" if hold.outcome is Outcome.LOGIN_REFUSED else "cannot be reached"
+        f"has refused the login of user {login.user}"
+        if hold.outcome is AttemptOutcome.LOGIN_REFUSED
+        else "cannot be reached"
     )
     return NotTried(reason, "the attempts are paused; to try again now, run `threefold check`")
 
@@ -176,7 +178,7 @@ def _not_tried(hold: Hold, login: Login, last: SftpFailure | None) -> NotTried:
 class Handshake(asyncssh.SSHClient):
     """One attempt to log in. It answers asyncssh's questions, and records how far the attempt has come."""
 
-    def __init__(self, login: Login, role: Role, clock: Clock) -> None:
+    def __init__(self, login: SshLogin, role: CallerRole, clock: Clock) -> None:
         self._login = login
         self._role = role
         self._clock = clock
@@ -200,14 +202,14 @@ class Handshake(asyncssh.SSHClient):
 
     def record(self, failure: SftpFailure | None) -> None:
         """Tell this process and the others how the attempt has ended."""
-        if self._role is Role.SPARE or isinstance(failure, NotTried):
+        if self._role is CallerRole.SPARE or isinstance(failure, NotTried):
             return
         self._experience.has_tried = True
         self._experience.failure = failure
         if self.connected_at < inf:
-            outcome = Outcome.LOGIN_REFUSED if isinstance(failure, LoginRefused) else Outcome.LOGIN_BROKEN
+            outcome = AttemptOutcome.LOGIN_REFUSED if isinstance(failure, LoginRefused) else AttemptOutcome.LOGIN_BROKEN
             address = self._address if self._is_trusted() else ""
-            self._experience.dialer.record_login(self._login.label, outcome if failure else Outcome.OK, address)
+            self._experience.dialer.record_login(self._login.label, outcome if failure else AttemptOutcome.OK, address)
 
     async def _log_in(self) -> None:
         """Log in. A server shows one of its kinds of key, so for a fingerprint without its kind, each is asked for."""
@@ -249,7 +251,7 @@ class Handshake(asyncssh.SSHClient):
                 has_tried=is_first and keeps_pauses,
                 on_decided=self.is_admitted.set,
             )
-        except Held as held:
+        except AttemptHeld as held:
             raise _not_tried(held.hold, self._login, experience.failure) from None
         except OSError as error:
             raise _not_connected(error) from None

@@ -30,7 +30,7 @@ _FOR_WRITING: Final = struct.pack(">I", 0x02)
 _FOR_NEW_FILE: Final = struct.pack(">I", 0x02 | 0x08 | 0x20)  # write, create, exclusive
 
 
-class Kind(IntEnum):
+class PacketType(IntEnum):
     """The types of packets."""
 
     INIT = 1
@@ -66,12 +66,12 @@ class Status(IntEnum):
     FAILURE = 4
 
 
-class Request(NamedTuple):
+class SftpRequest(NamedTuple):
     """A request without its number. ``success`` is the type of the reply if it succeeds."""
 
-    kind: Kind
+    kind: PacketType
     fields: bytes
-    success: Kind = Kind.STATUS
+    success: PacketType = PacketType.STATUS
 
     def encode(self, number: int) -> bytes:
         """Return the packet. Its reply will have the same ``number``."""
@@ -79,7 +79,7 @@ class Request(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Attributes:
+class FileAttributes:
     """What the server says about a file. ``modified`` is in seconds, by the server's clock."""
 
     size: int
@@ -100,14 +100,14 @@ class Attributes:
         return S_ISLNK(self.mode)
 
 
-class Reply:
+class SftpReply:
     """A reply. If it is `ok`, the method that fits the request decodes it."""
 
     __slots__ = ("_fields", "ok", "status")
 
     def __init__(self, kind: int, fields: bytes) -> None:
         self._fields = fields
-        self.status: int = _Reader(fields).number() if kind == Kind.STATUS else Status.OK
+        self.status: int = _Reader(fields).number() if kind == PacketType.STATUS else Status.OK
         self.ok = self.status == Status.OK
 
     @property
@@ -124,11 +124,11 @@ class Reply:
         """Return the handle of an opened file, or the bytes that were read."""
         return _Reader(self._fields).string()
 
-    def attributes(self) -> Attributes:
+    def attributes(self) -> FileAttributes:
         """Return the result of `stat` or `fstat`."""
         return _Reader(self._fields).attributes()
 
-    def names(self) -> dict[str, Attributes]:
+    def names(self) -> dict[str, FileAttributes]:
         """Return the entries that `readdir` has found."""
         reader = _Reader(self._fields)
         found = {}
@@ -186,7 +186,7 @@ class _Reader:
         """Read a name or a message. A name that is not UTF-8 keeps its bytes."""
         return self.string().decode(errors="surrogateescape")
 
-    def attributes(self) -> Attributes:
+    def attributes(self) -> FileAttributes:
         """Read a file's attributes. Flags say which are present; the others are 0."""
         flags = self.number()
         size = self.number(8) if flags & 0x01 else 0
@@ -202,7 +202,7 @@ class _Reader:
         if flags & 0x80000000:
             for _ in range(2 * self.number()):  # names and values of extended attributes
                 self.string()
-        return Attributes(size, mode, modified, owner)
+        return FileAttributes(size, mode, modified, owner)
 
 
 def _strings(*values: str | bytes) -> bytes:
@@ -214,127 +214,127 @@ def _strings(*values: str | bytes) -> bytes:
     return encoded
 
 
-def open_existing(path: str) -> Request:
+def open_existing(path: str) -> SftpRequest:
     """Open a file for reading."""
-    return Request(Kind.OPEN, _strings(path) + _FOR_READING + _NO_ATTRIBUTES, Kind.HANDLE)
+    return SftpRequest(PacketType.OPEN, _strings(path) + _FOR_READING + _NO_ATTRIBUTES, PacketType.HANDLE)
 
 
-def open_folder(path: str) -> Request:
+def open_folder(path: str) -> SftpRequest:
     """Open a folder for `fsync`. Because of the final slash, a FIFO in its place cannot block the server."""
     return open_existing(f"{path}/")
 
 
-def open_for_writing(path: str) -> Request:
+def open_for_writing(path: str) -> SftpRequest:
     """Open an existing file for writing, which leaves its content as it is."""
-    return Request(Kind.OPEN, _strings(path) + _FOR_WRITING + _NO_ATTRIBUTES, Kind.HANDLE)
+    return SftpRequest(PacketType.OPEN, _strings(path) + _FOR_WRITING + _NO_ATTRIBUTES, PacketType.HANDLE)
 
 
-def open_new(path: str) -> Request:
+def open_new(path: str) -> SftpRequest:
     """Create a file that must not exist, and open it for writing."""
-    return Request(Kind.OPEN, _strings(path) + _FOR_NEW_FILE + _NO_ATTRIBUTES, Kind.HANDLE)
+    return SftpRequest(PacketType.OPEN, _strings(path) + _FOR_NEW_FILE + _NO_ATTRIBUTES, PacketType.HANDLE)
 
 
-def close(handle: bytes) -> Request:
+def close(handle: bytes) -> SftpRequest:
     """Release a handle. The server may give the same one to the next file."""
-    return Request(Kind.CLOSE, _strings(handle))
+    return SftpRequest(PacketType.CLOSE, _strings(handle))
 
 
-def read(handle: bytes, start: int, length: int) -> Request:
+def read(handle: bytes, start: int, length: int) -> SftpRequest:
     """Read up to ``length`` bytes of an open file."""
-    return Request(Kind.READ, _strings(handle) + struct.pack(">QI", start, length), Kind.DATA)
+    return SftpRequest(PacketType.READ, _strings(handle) + struct.pack(">QI", start, length), PacketType.DATA)
 
 
-def write(handle: bytes, start: int, data: bytes) -> Request:
+def write(handle: bytes, start: int, data: bytes) -> SftpRequest:
     """Write to an open file."""
-    return Request(Kind.WRITE, _strings(handle) + struct.pack(">QI", start, len(data)) + data)
+    return SftpRequest(PacketType.WRITE, _strings(handle) + struct.pack(">QI", start, len(data)) + data)
 
 
-def stat(path: str) -> Request:
+def stat(path: str) -> SftpRequest:
     """Ask for the attributes of the file that has this path now."""
-    return Request(Kind.STAT, _strings(path), Kind.ATTRS)
+    return SftpRequest(PacketType.STAT, _strings(path), PacketType.ATTRS)
 
 
-def lstat(path: str) -> Request:
+def lstat(path: str) -> SftpRequest:
     """Ask for the attributes of an entry, without following a symbolic link."""
-    return Request(Kind.LSTAT, _strings(path), Kind.ATTRS)
+    return SftpRequest(PacketType.LSTAT, _strings(path), PacketType.ATTRS)
 
 
-def fstat(handle: bytes) -> Request:
+def fstat(handle: bytes) -> SftpRequest:
     """Ask for the attributes of an open file."""
-    return Request(Kind.FSTAT, _strings(handle), Kind.ATTRS)
+    return SftpRequest(PacketType.FSTAT, _strings(handle), PacketType.ATTRS)
 
 
-def opendir(path: str) -> Request:
+def opendir(path: str) -> SftpRequest:
     """Open a folder for `readdir`."""
-    return Request(Kind.OPENDIR, _strings(path), Kind.HANDLE)
+    return SftpRequest(PacketType.OPENDIR, _strings(path), PacketType.HANDLE)
 
 
-def readdir(handle: bytes) -> Request:
+def readdir(handle: bytes) -> SftpRequest:
     """Ask for the next entries of a folder, which come in no order."""
-    return Request(Kind.READDIR, _strings(handle), Kind.NAME)
+    return SftpRequest(PacketType.READDIR, _strings(handle), PacketType.NAME)
 
 
-def remove(path: str) -> Request:
+def remove(path: str) -> SftpRequest:
     """Remove one name of a file."""
-    return Request(Kind.REMOVE, _strings(path))
+    return SftpRequest(PacketType.REMOVE, _strings(path))
 
 
-def mkdir(path: str) -> Request:
+def mkdir(path: str) -> SftpRequest:
     """Create a folder in an existing one."""
-    return Request(Kind.MKDIR, _strings(path) + _NO_ATTRIBUTES)
+    return SftpRequest(PacketType.MKDIR, _strings(path) + _NO_ATTRIBUTES)
 
 
-def rmdir(path: str) -> Request:
+def rmdir(path: str) -> SftpRequest:
     """Remove a folder if it is empty."""
-    return Request(Kind.RMDIR, _strings(path))
+    return SftpRequest(PacketType.RMDIR, _strings(path))
 
 
-def link(existing: str, new: str) -> Request:
+def link(existing: str, new: str) -> SftpRequest:
     """Give a file a second name, unless that name is taken."""
-    return Request(Kind.EXTENDED, _strings(HARDLINK, existing, new))
+    return SftpRequest(PacketType.EXTENDED, _strings(HARDLINK, existing, new))
 
 
-def rename(old: str, new: str) -> Request:
+def rename(old: str, new: str) -> SftpRequest:
     """Move a file, and atomically replace one that has the new name."""
-    return Request(Kind.EXTENDED, _strings(POSIX_RENAME, old, new))
+    return SftpRequest(PacketType.EXTENDED, _strings(POSIX_RENAME, old, new))
 
 
-def fsync(handle: bytes) -> Request:
+def fsync(handle: bytes) -> SftpRequest:
     """Write an open file or folder to the disk."""
-    return Request(Kind.EXTENDED, _strings(FSYNC, handle))
+    return SftpRequest(PacketType.EXTENDED, _strings(FSYNC, handle))
 
 
-def statvfs(path: str) -> Request:
+def statvfs(path: str) -> SftpRequest:
     """Ask for the room of the file system that has this path."""
-    return Request(Kind.EXTENDED, _strings(STATVFS, path), Kind.EXTENDED_REPLY)
+    return SftpRequest(PacketType.EXTENDED, _strings(STATVFS, path), PacketType.EXTENDED_REPLY)
 
 
-def create(root: str, key: str, body: bytes) -> Request:
+def create(root: str, key: str, body: bytes) -> SftpRequest:
     """Create an object durably in the store at ``root``. The reply's value is "created", "exists" or "not done"."""
-    return Request(Kind.EXTENDED, _strings(CREATE, root, key, body), Kind.EXTENDED_REPLY)
+    return SftpRequest(PacketType.EXTENDED, _strings(CREATE, root, key, body), PacketType.EXTENDED_REPLY)
 
 
-def digest(path: str) -> Request:
+def digest(path: str) -> SftpRequest:
     """Ask for the SHA-256 of a file."""
-    return Request(Kind.EXTENDED, _strings(DIGEST, path), Kind.EXTENDED_REPLY)
+    return SftpRequest(PacketType.EXTENDED, _strings(DIGEST, path), PacketType.EXTENDED_REPLY)
 
 
-def kept_status(root: str) -> Request:
+def kept_status(root: str) -> SftpRequest:
     """Ask what the server keeps of the store at ``root``. The reply's value is JSON."""
-    return Request(Kind.EXTENDED, _strings(KEPT_STATUS, root), Kind.EXTENDED_REPLY)
+    return SftpRequest(PacketType.EXTENDED, _strings(KEPT_STATUS, root), PacketType.EXTENDED_REPLY)
 
 
-def open_history(root: str, prefix: str, query: str) -> Request:
+def open_history(root: str, prefix: str, query: str) -> SftpRequest:
     """Open the list of the versions below a prefix for `next_versions`. ``query`` has the filters as JSON."""
-    return Request(Kind.EXTENDED, _strings("history@threefold", root, prefix, query), Kind.HANDLE)
+    return SftpRequest(PacketType.EXTENDED, _strings("history@threefold", root, prefix, query), PacketType.HANDLE)
 
 
-def next_versions(handle: bytes) -> Request:
+def next_versions(handle: bytes) -> SftpRequest:
     """Ask for the next versions, which come as JSON and in no order."""
-    return Request(Kind.EXTENDED, _strings("next-versions@threefold", handle), Kind.EXTENDED_REPLY)
+    return SftpRequest(PacketType.EXTENDED, _strings("next-versions@threefold", handle), PacketType.EXTENDED_REPLY)
 
 
-def read_version(path: str, version: str, start: int, length: int) -> Request:
+def read_version(path: str, version: str, start: int, length: int) -> SftpRequest:
     """Read up to ``length`` bytes of a live or kept version."""
     fields = _strings("read-version@threefold", path, version) + struct.pack(">QI", start, length)
-    return Request(Kind.EXTENDED, fields, Kind.DATA)
+    return SftpRequest(PacketType.EXTENDED, fields, PacketType.DATA)

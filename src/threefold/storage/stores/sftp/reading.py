@@ -21,16 +21,16 @@ from threefold.storage.stores.sftp.failures import (
     require_extensions,
     require_rights,
 )
-from threefold.storage.stores.sftp.folder import Folder, require_synced
-from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Reply, Request, Status
+from threefold.storage.stores.sftp.folder import RemoteFolder, require_synced
+from threefold.storage.stores.sftp.packets import CHUNK_BYTES, SftpReply, SftpRequest, Status
 from threefold.storage.stores.sftp.session import Exchange, Pending
 from threefold.storage.stores.store import ABSENT, Gone, Trouble
 
-ReadRequest = Callable[[int, int], Request]  # makes the request for a start and a length
+ReadRequest = Callable[[int, int], SftpRequest]  # makes the request for a start and a length
 
 
 async def read_object(
-    exchange: Exchange, folder: Folder, key: str, start: int, length: int | None, *, must_sync: bool
+    exchange: Exchange, folder: RemoteFolder, key: str, start: int, length: int | None, *, must_sync: bool
 ) -> bytes | Gone:
     """Return up to ``length`` bytes from ``start``, or ABSENT.
 
@@ -74,7 +74,7 @@ async def read_object(
     return body
 
 
-async def read_digest(exchange: Exchange, folder: Folder, key: str) -> bytes | Gone | None:
+async def read_digest(exchange: Exchange, folder: RemoteFolder, key: str) -> bytes | Gone | None:
     """Return the SHA-256 that the server computes of an object, ABSENT, or None if the server cannot do that."""
     if packets.DIGEST not in exchange.session.extensions:
         return None
@@ -87,7 +87,7 @@ async def read_digest(exchange: Exchange, folder: Folder, key: str) -> bytes | G
     return require(reply, "read a file").value()
 
 
-async def _guard_against_blocking(exchange: Exchange, folder: Folder, path: str) -> None:
+async def _guard_against_blocking(exchange: Exchange, folder: RemoteFolder, path: str) -> None:
     """Prepare to open a path that may be a FIFO, whose opening would block the server's process permanently.
 
     Waiting for the file's type would cost every read a round trip. So the first read of a FIFO ends the session, and
@@ -106,7 +106,7 @@ async def _guard_against_blocking(exchange: Exchange, folder: Folder, path: str)
         raise ObstructedFailure(path, Trouble.MISPLACED)
 
 
-def _blocks(found: Reply) -> bool:
+def _blocks(found: SftpReply) -> bool:
     """Decide by the reply to `packets.stat` whether an entry is neither a file nor a folder."""
     return found.ok and not (found.attributes().is_file or found.attributes().is_folder)
 

@@ -22,7 +22,7 @@ import asyncssh
 from threefold.kernel.clock import Clock
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.failures import CLOSED, INVALID, SftpFailure
-from threefold.storage.stores.sftp.packets import Kind, Reply, Request
+from threefold.storage.stores.sftp.packets import PacketType, SftpReply, SftpRequest
 
 T = TypeVar("T")
 _MIN_CHUNKS: Final = 2.0
@@ -34,10 +34,10 @@ _HEAD: Final = struct.Struct(">IBI")  # length, type, number
 _MAX_REPLY_BYTES: Final = 4 << 20
 _MAX_OPERATIONS: Final = 48  # each has several files open, and a server's process may usually have 1024
 
-Pending = asyncio.Future[Reply | None]  # None: the session has ended without the reply
+Pending = asyncio.Future[SftpReply | None]  # None: the session has ended without the reply
 
 
-class Window:
+class TransferWindow:
     """The chunks in flight in one direction of one session. They queue for about ``queue_s`` at most."""
 
     def __init__(self, queue_s: float, clock: Clock) -> None:
@@ -75,7 +75,7 @@ class Window:
             self._size = min(self._size + 1, _MAX_CHUNKS)
 
 
-class Session(asyncssh.SSHClientSession[bytes]):
+class SftpSession(asyncssh.SSHClientSession[bytes]):
     """One SFTP session, which on OpenSSH is one process of the server."""
 
     def __init__(self, queue_s: float, clock: Clock) -> None:
@@ -85,14 +85,14 @@ class Session(asyncssh.SSHClientSession[bytes]):
         self.failure: SftpFailure | None = None  # why the session has ended
         self.waited_s = 0.0  # for how long it has owed replies without sending any
         self._has_received = False
-        self.uploads = Window(queue_s, clock)
-        self.downloads = Window(queue_s, clock)
+        self.uploads = TransferWindow(queue_s, clock)
+        self.downloads = TransferWindow(queue_s, clock)
         self.places = asyncio.Semaphore(_MAX_OPERATIONS)
         self.exchanges: set[Exchange] = set()
         self._loop = asyncio.get_running_loop()
         self._channel: asyncssh.SSHClientChannel[bytes]
         self._numbers = itertools.count(packets.VERSION)  # the first packets have the version in the number's place
-        self._waiting: dict[int, tuple[Kind, Pending, Exchange | None]] = {}
+        self._waiting: dict[int, tuple[PacketType, Pending, Exchange | None]] = {}
         self._outgoing: list[bytes] = []
         self._incoming = bytearray()
 
@@ -110,12 +110,12 @@ class Session(asyncssh.SSHClientSession[bytes]):
 
     async def start(self) -> None:
         """Agree on the protocol's version, and learn the server's extensions."""
-        reply = await self.send(Request(Kind.INIT, b"", Kind.VERSION))
+        reply = await self.send(SftpRequest(PacketType.INIT, b"", PacketType.VERSION))
         if reply is None:
             raise SftpFailure(CLOSED)
         self.extensions = reply.extensions()
 
-    def send(self, request: Request, owner: Exchange | None = None) -> Pending:
+    def send(self, request: SftpRequest, owner: Exchange | None = None) -> Pending:
         """Queue a request. If it opens a file, ``owner`` gets the handle."""
         pending: Pending = self._loop.create_future()
         if self.failure:
@@ -168,17 +168,17 @@ class Session(asyncssh.SSHClientSession[bytes]):
                 end = 4 + length
                 if len(self._incoming) < end:
                     return
-                self._deliver(kind, number, Reply(kind, bytes(self._incoming[_HEAD.size : end])))
+                self._deliver(kind, number, SftpReply(kind, bytes(self._incoming[_HEAD.size : end])))
                 del self._incoming[:end]
         except struct.error:
             self.end(SftpFailure(INVALID))
 
-    def _deliver(self, kind: int, number: int, reply: Reply) -> None:
+    def _deliver(self, kind: int, number: int, reply: SftpReply) -> None:
         """Give a reply to the request with its number."""
         success, pending, owner = self._waiting[number]
         if reply.ok and kind != success:
             raise struct.error("the reply does not fit its request")
-        if kind == Kind.HANDLE and owner:
+        if kind == PacketType.HANDLE and owner:
             owner.finish_with(packets.close(reply.value()))
         del self._waiting[number]
         if not pending.done():
@@ -188,9 +188,9 @@ class Session(asyncssh.SSHClientSession[bytes]):
 class Exchange:
     """The requests of one operation. Its end closes their handles, also those that arrive after a cancellation."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: SftpSession) -> None:
         self.session = session
-        self._last_requests: list[Request] = []
+        self._last_requests: list[SftpRequest] = []
         session.exchanges.add(self)
 
     def __enter__(self) -> Self:
@@ -199,24 +199,24 @@ class Exchange:
     def __exit__(self, *_: object) -> None:
         self.finish()
 
-    def send(self, request: Request) -> Pending:
+    def send(self, request: SftpRequest) -> Pending:
         """Send a request without waiting. `reply` gives its result."""
         if self not in self.session.exchanges:  # its handles may belong to other files by now
             raise SftpFailure(CLOSED)
         return self.session.send(request, self)
 
-    async def reply(self, pending: Pending) -> Reply:
+    async def reply(self, pending: Pending) -> SftpReply:
         """Wait for the reply to a request. Raises SftpFailure if the session ends before."""
         reply = await pending
         if reply is None:
             raise (self.session.failure or SftpFailure(CLOSED)).copy()
         return reply
 
-    async def ask(self, request: Request) -> Reply:
+    async def ask(self, request: SftpRequest) -> SftpReply:
         """Send one request, and return its reply."""
         return await self.reply(self.send(request))
 
-    async def in_order(self, *requests: Request) -> list[Reply]:
+    async def in_order(self, *requests: SftpRequest) -> list[SftpReply]:
         """Have the server perform the requests one after the other, also after one has failed.
 
         On OpenSSH this takes one round trip. Another server may work in parallel, and so gets one request at a time.
@@ -226,7 +226,7 @@ class Exchange:
         sent = [self.send(each) for each in requests]
         return [await self.reply(each) for each in sent]
 
-    def finish_with(self, request: Request) -> None:
+    def finish_with(self, request: SftpRequest) -> None:
         """Send a request when the operation ends, before those that were given earlier. Its reply is ignored."""
         self._last_requests.append(request)
         if self not in self.session.exchanges:

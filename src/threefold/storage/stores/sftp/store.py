@@ -17,15 +17,15 @@ from threefold.storage.room import Room
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import Link, acquire_link
+from threefold.storage.stores.sftp.connection import SshLink, acquire_link
 from threefold.storage.stores.sftp.failures import INVALID, ObstructedFailure, SftpFailure, require
-from threefold.storage.stores.sftp.folder import ABANDONED_S, Folder, Inspection
+from threefold.storage.stores.sftp.folder import ABANDONED_S, Inspection, RemoteFolder
 from threefold.storage.stores.sftp.listing import Lister
 from threefold.storage.stores.sftp.login import login_of
 from threefold.storage.stores.sftp.reading import read_digest, read_object
-from threefold.storage.stores.sftp.session import Exchange, Session
-from threefold.storage.stores.sftp.writing import Writer, delete_objects
-from threefold.storage.stores.store import CreateResult, Gone, NotLocked, Obstacle, Page, Unknown
+from threefold.storage.stores.sftp.session import Exchange, SftpSession
+from threefold.storage.stores.sftp.writing import ObjectWriter, delete_objects
+from threefold.storage.stores.store import CreateResult, Gone, NotLocked, Page, Unknown, UnusablePath
 
 T = TypeVar("T")
 _SMALL_BYTES: Final = 256 << 10
@@ -45,12 +45,12 @@ class SftpStore:
         self._name = config.name
         self._clock = clock
         self._login = login_of(config)
-        self._folder = Folder(sftp_address(config.name, config.url).folder)
-        self._writer = Writer(self._folder, clock)
+        self._folder = RemoteFolder(sftp_address(config.name, config.url).folder)
+        self._writer = ObjectWriter(self._folder, clock)
         self._lister = Lister(self._folder, clock)
         self.reconnections = 0  # how many connections this store has used
-        self._link: Link | None = None
-        self._first_session: Session | None = None  # that of the newest connection
+        self._link: SshLink | None = None
+        self._first_session: SftpSession | None = None  # that of the newest connection
         self._counts_copies = False  # a process that creates objects may count one that it reads as stored
         self._sweep: asyncio.Task[None | Unknown] | None = None
         self._swept_at = -inf
@@ -88,7 +88,7 @@ class SftpStore:
         """Read the object, or up to ``length`` bytes from ``start``."""
         folder = self._folder
 
-        async def read(session: Session) -> bytes | Gone:
+        async def read(session: SftpSession) -> bytes | Gone:
             """Read the object, and with one of them the disk's room."""
             with Exchange(session) as exchange:
                 room = [exchange.send(each) for each in folder.room_requests(exchange) if key == _SHOWS_ROOM]
@@ -101,7 +101,7 @@ class SftpStore:
     async def digest(self, key: str) -> bytes | Gone | Unknown | None:
         """Return the SHA-256 of the object as threefold-sftp computes it, or None from any other server."""
 
-        async def ask(session: Session) -> bytes | Gone | None:
+        async def ask(session: SftpSession) -> bytes | Gone | None:
             with Exchange(session) as exchange:
                 return await read_digest(exchange, self._folder, key)
 
@@ -113,10 +113,10 @@ class SftpStore:
             lambda session: self._lister.page(session, prefix, after, limit), is_bulk=kind_of(prefix).is_large
         )
 
-    async def obstacles(self) -> Sequence[Obstacle] | Unknown:
+    async def obstacles(self) -> Sequence[UnusablePath] | Unknown:
         """Return the entries that the store cannot use. A large store that had none is inspected less often."""
 
-        async def inspect(session: Session) -> Sequence[Obstacle]:
+        async def inspect(session: SftpSession) -> Sequence[UnusablePath]:
             inspection = Inspection(session, self._folder)
             found = await inspection.run()
             pause_s = 0 if found else (inspection.entries - _FEW_ENTRIES) * _PAUSE_PER_ENTRY_S
@@ -162,12 +162,12 @@ class SftpStore:
             await link.release()
 
     async def _perform(
-        self, operation: Callable[[Session], Awaitable[T]], *, is_bulk: bool, is_paced: bool = False
+        self, operation: Callable[[SftpSession], Awaitable[T]], *, is_bulk: bool, is_paced: bool = False
     ) -> T | Unknown:
         """Run an operation once, and return its result or the reason why it has none."""
         if self._link is None or self._link.loop is not asyncio.get_running_loop():
             self._link = acquire_link(self._login, self._clock)
-            self._writer = Writer(self._folder, self._clock)
+            self._writer = ObjectWriter(self._folder, self._clock)
         try:
             link = self._link
             session = await link.session(is_bulk=False)
@@ -189,7 +189,7 @@ class SftpStore:
     def _sweep_if_due(self) -> None:
         """Remove, in the background, the temporary files that interrupted clients have left beside the marker."""
 
-        async def sweep(session: Session) -> None:
+        async def sweep(session: SftpSession) -> None:
             """Learn the server's time from the folder, which even a write to a full disk changes, and clean it."""
             folder = self._folder
             with Exchange(session) as exchange:

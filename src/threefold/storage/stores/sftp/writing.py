@@ -45,9 +45,9 @@ from threefold.storage.stores.sftp.failures import (
     require_extensions,
     require_rights,
 )
-from threefold.storage.stores.sftp.folder import ABANDONED_S, TEMPORARY, Folder, require_synced, sync_requests
-from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Reply, Request, Status
-from threefold.storage.stores.sftp.session import Exchange, Pending, Session
+from threefold.storage.stores.sftp.folder import ABANDONED_S, TEMPORARY, RemoteFolder, require_synced, sync_requests
+from threefold.storage.stores.sftp.packets import CHUNK_BYTES, SftpReply, SftpRequest, Status
+from threefold.storage.stores.sftp.session import Exchange, Pending, SftpSession
 from threefold.storage.stores.store import CreateResult, Full, Trouble
 
 _MAX_SPARES: Final = 32  # the log's largest window
@@ -64,7 +64,7 @@ _MAX_FOLDERS: Final = 8  # open at a time
 class TemporaryFile(Exchange):
     """A new file and the requests that use it. At their end, the file loses its temporary name."""
 
-    def __init__(self, session: Session, folder: Folder) -> None:
+    def __init__(self, session: SftpSession, folder: RemoteFolder) -> None:
         """Ask the server to create the file. ``opened`` gets the reply."""
         super().__init__(session)
         self.name = TEMPORARY + os.urandom(12).hex()
@@ -76,12 +76,12 @@ class TemporaryFile(Exchange):
 class Spares:
     """The files that one store has opened ahead. Their number grows to that of the creates in a round trip."""
 
-    def __init__(self, folder: Folder, clock: Clock) -> None:
+    def __init__(self, folder: RemoteFolder, clock: Clock) -> None:
         self._folder = folder
         self._clock = clock
         self._files: deque[tuple[TemporaryFile, float]] = deque()  # each with the time until which it may be used
 
-    def take(self, session: Session) -> TemporaryFile:
+    def take(self, session: SftpSession) -> TemporaryFile:
         """Return the oldest file, and open another one in its place."""
         now = self._clock.monotonic()
         usable_until = now + ABANDONED_S / 2
@@ -106,18 +106,18 @@ class _Staged:
 
     file: TemporaryFile
     path: str
-    syncs: list[Request]
+    syncs: list[SftpRequest]
 
 
-class Writer:
+class ObjectWriter:
     """Writes the objects of one store."""
 
-    def __init__(self, folder: Folder, clock: Clock) -> None:
+    def __init__(self, folder: RemoteFolder, clock: Clock) -> None:
         self._folder = folder
         self.spares = Spares(folder, clock)
-        self._tested: WeakSet[Session] = WeakSet()  # the sessions in which the server and the marker were in order
+        self._tested: WeakSet[SftpSession] = WeakSet()  # the sessions in which the server and the marker were in order
 
-    async def create(self, session: Session, key: str, body: bytes, *, is_urgent: bool) -> CreateResult:
+    async def create(self, session: SftpSession, key: str, body: bytes, *, is_urgent: bool) -> CreateResult:
         """Create the object unless it exists. An urgent create uses a file that was opened ahead."""
         path = self._folder.path(key)
         takes_one_trip = is_urgent and len(body) <= _ONE_TRIP_BYTES and packets.CREATE in session.extensions
@@ -138,7 +138,7 @@ class Writer:
             failure = DiskFailure if linked.status == Status.FAILURE else SftpFailure
             raise failure(reason, OTHER_SERVER_HINT)
 
-    async def _create_on_server(self, session: Session, key: str, body: bytes) -> CreateResult | None:
+    async def _create_on_server(self, session: SftpSession, key: str, body: bytes) -> CreateResult | None:
         """Create in one round trip. After None the object has got no name, and the single steps find out why."""
         with Exchange(session) as exchange:
             reply = await exchange.ask(packets.create(self._folder.root, key, body))
@@ -149,7 +149,7 @@ class Writer:
         result = require(reply, "sync a folder to its disk").value()
         return {b"created": CreateResult.CREATED, b"exists": CreateResult.EXISTS}.get(result)
 
-    async def overwrite(self, session: Session, key: str, body: bytes) -> None:
+    async def overwrite(self, session: SftpSession, key: str, body: bytes) -> None:
         """Create or replace the object, and learn the disk's room on the way."""
         folder = self._folder
         path = folder.path(key)
@@ -161,7 +161,7 @@ class Writer:
             folder.note_room([await staged.file.reply(each) for each in room])
 
     @asynccontextmanager
-    async def _staged(self, session: Session, key: str, body: bytes, *, is_urgent: bool) -> AsyncIterator[_Staged]:
+    async def _staged(self, session: SftpSession, key: str, body: bytes, *, is_urgent: bool) -> AsyncIterator[_Staged]:
         """Provide a staged file with ``body``, and find out whether a failure is due to a full disk."""
         try:
             if session not in self._tested:
@@ -177,7 +177,7 @@ class Writer:
                 await self._raise_if_full(session, failure, len(body))
             raise
 
-    async def _test_server(self, session: Session) -> None:
+    async def _test_server(self, session: SftpSession) -> None:
         """Raise SftpFailure unless the marker is there, and the server has what a create relies on."""
         require_extensions(session.extensions)
         with Exchange(session) as exchange:
@@ -208,7 +208,7 @@ class Writer:
         writes = await _send_body(file, handle, body)
         steps = [packets.rename(file.path, path), packets.fsync(handle), packets.stat(path)]
         steps += map(packets.open_folder, folders)
-        mkdirs: list[Request] = []
+        mkdirs: list[SftpRequest] = []
         for _ in range(_FOLDER_ATTEMPTS):
             replies = await self._folder.while_marked(file, *mkdirs, *steps)
             moved, synced, found, *opened = replies[len(mkdirs) :]
@@ -231,7 +231,7 @@ class Writer:
         self._folder.written_at = require(found, "find a new file").attributes().modified
         return _Staged(file, path, sync_requests(opened))
 
-    async def _raise_if_full(self, session: Session, failure: DiskFailure, size: int) -> None:
+    async def _raise_if_full(self, session: SftpSession, failure: DiskFailure, size: int) -> None:
         """Raise a failure of the kind Full if that explains ``failure``. OpenSSH only says "Failure"."""
         folder = self._folder
         with Exchange(session) as exchange:
@@ -261,22 +261,22 @@ async def _send_body(file: TemporaryFile, handle: bytes, body: bytes) -> deque[P
     return writes
 
 
-def _note_progress(session: Session) -> None:
+def _note_progress(session: SftpSession) -> None:
     """Report that a chunk has arrived. On a shared connection, the kernel's figures do not show whose it is."""
     CONNECTIONS.note_chunk(is_upload=True)
     carrier.report_progress(CHUNK_BYTES, crowded=session.uploads.has_queue)
 
 
-def _require_written(reply: Reply) -> None:
+def _require_written(reply: SftpReply) -> None:
     """Raise SftpFailure unless a write has succeeded."""
     if reply.status == Status.FAILURE:
         raise WriteFailure("cannot write a file")
     require(reply, "write a file")
 
 
-async def delete_objects(session: Session, folder: Folder, keys: Sequence[str]) -> None:
+async def delete_objects(session: SftpSession, folder: RemoteFolder, keys: Sequence[str]) -> None:
     """Delete the objects that exist. If one cannot be deleted, the others are tried before SftpFailure is raised."""
-    refusals: list[tuple[str, Reply]] = []
+    refusals: list[tuple[str, SftpReply]] = []
     for batch in _batches(keys):
         with Exchange(session) as exchange:
             refusals += await _delete_batch(exchange, folder, batch)
@@ -300,7 +300,7 @@ def _batches(keys: Sequence[str]) -> Iterator[list[str]]:
         yield batch
 
 
-async def _delete_batch(exchange: Exchange, folder: Folder, keys: Sequence[str]) -> list[tuple[str, Reply]]:
+async def _delete_batch(exchange: Exchange, folder: RemoteFolder, keys: Sequence[str]) -> list[tuple[str, SftpReply]]:
     """Delete objects in two round trips, of which the first finds the marker. Returns each refusal with its key."""
     removes = [packets.remove(folder.path(key)) for key in keys]
     parents = {folder.above(key)[-1] for key in keys}
