@@ -24,8 +24,8 @@ from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_state import TrackedTable
 from threefold.features.managed_database.rows.pgoutput import RowChange, SentColumn, SentCommit, SentTable
 from threefold.features.managed_database.rows.slot_changes import ChangeTarget, StatementBatch, peek, target_of
-from threefold.features.managed_database.schema import columns
-from threefold.features.managed_database.schema.columns import add_column, rename_table
+from threefold.features.managed_database.schema import alterations
+from threefold.features.managed_database.schema.alterations import add_column, rename_table
 from threefold.features.managed_database.source_session import SourceSession, is_transient, on_copy, on_source
 from threefold.features.managed_database.table_catalog import CatalogColumn, CatalogTable
 from threefold.kernel.lsn import Lsn
@@ -109,7 +109,7 @@ async def apply_next(config: SourceConfig, database: str, slot: str, origin: str
     two stores have them.
     """
     async with on_source(config) as stream, on_source(config) as source, on_copy(config, database) as copy:
-        await columns.update_enums(copy, config, await columns.read_enums(source, config))
+        await alterations.update_enums(copy, config, await alterations.read_enums(source, config))
         await copy.rows(f"SELECT pg_replication_origin_session_setup({literal(origin)})")
         applied = await copy.value("SELECT coalesce(pg_replication_origin_session_progress(true), '0/0')::text")
         await copy_state.wait_for_stores(copy)

@@ -13,7 +13,7 @@ from typing import Final
 from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.schema import properties
-from threefold.features.managed_database.schema.columns import column_changes, spare_name
+from threefold.features.managed_database.schema.alterations import column_changes, spare_name
 from threefold.features.managed_database.schema.dump import DumpEntry
 from threefold.features.managed_database.schema.properties import Property
 from threefold.features.managed_database.source_session import SourceSession

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple
 
 from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
-from threefold.features.managed_database.schema import columns as enums
+from threefold.features.managed_database.schema import alterations as enums
 from threefold.features.managed_database.schema import properties
-from threefold.features.managed_database.schema.columns import rename_all
+from threefold.features.managed_database.schema.alterations import rename_all
 from threefold.features.managed_database.schema.dump import dump_copy, dump_source
 from threefold.features.managed_database.schema.schema_pass import Equivalents, SchemaPass, SourceSchema
 from threefold.features.managed_database.source_session import SourceSession
