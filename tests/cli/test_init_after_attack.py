@@ -14,7 +14,7 @@ import pytest
 from tests.support.plain_output import unwrapped
 from tests.support.ports import free_port
 from tests.support.storage.sftp_servers import SftpServer, openssh
-from threefold.cli.init.after_attack import _renewed_keys
+from threefold.cli.init.after_attack_dialog import _renewed_keys
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.host.init.create import write_secret

@@ -15,7 +15,7 @@ from tests.support.plain_output import unwrapped
 from tests.support.ports import free_port
 from tests.support.sites.lost_site import machine
 from tests.support.storage.sftp_servers import openssh
-from threefold.cli.init.desk import _asked, _object_to_shared_keys
+from threefold.cli.init.desk_dialog import _asked, _object_to_shared_keys
 from threefold.cli.shared.output import Output
 from threefold.features.desk.desk_health import check_mail
 from threefold.health.status.setup_list import setup_list

@@ -13,7 +13,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
-from threefold.cli.init import database, from_stores
+from threefold.cli.init import database_dialog, from_stores
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.cli.store.options import RepairOptions
@@ -49,7 +49,9 @@ def urls(server: SftpServer, tmp_path: Path) -> list[str]:
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Init:
-    monkeypatch.setattr(database, "login_of", lambda *_: DatabaseLogin("user=threefold dbname=crm", "secret", None))
+    monkeypatch.setattr(
+        database_dialog, "login_of", lambda *_: DatabaseLogin("user=threefold dbname=crm", "secret", None)
+    )
 
     def run(*stores: str, folder: str = "dr") -> str:
         init(InitOptions(folder=tmp_path / folder, database="crm", store=list(stores), port=free_port(3)))

@@ -15,7 +15,7 @@ from tests.support.ports import free_port
 from tests.support.storage import store_servers
 from tests.support.storage.clouds import AWS, AZURE, GOOGLE, REGION, TOKEN, Clouds, clouds
 from tests.support.storage.store_servers import ACCOUNT
-from threefold.cli.init import database
+from threefold.cli.init import database_dialog
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.host.init.for_database import store_trial
@@ -55,7 +55,9 @@ def providers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cloud
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Init:
     """As for a role that cannot log in yet."""
-    monkeypatch.setattr(database, "login_of", lambda *_: DatabaseLogin("user=threefold dbname=crm", "secret", None))
+    monkeypatch.setattr(
+        database_dialog, "login_of", lambda *_: DatabaseLogin("user=threefold dbname=crm", "secret", None)
+    )
 
     def run(*stores: str) -> dict[str, Any]:
         init(InitOptions(folder=tmp_path / "dr", database="crm", store=list(stores), port=free_port(3), as_json=True))

@@ -6,8 +6,8 @@ from datetime import UTC, datetime, time, timedelta, timezone
 
 import pytest
 
-from threefold.cli.records.common import local_moment
-from threefold.cli.shared import words
+from threefold.cli.records.run_question import local_moment
+from threefold.cli.shared import terminal_format
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import iso, read_clock, read_moment, read_time_of_day
 from threefold.recover.plan.targets import RestorePoint, parse_target
@@ -145,8 +145,8 @@ def test_clock_times_have_hours_and_minutes() -> None:
 
 def test_printed_times_are_rounded_up() -> None:
     at = T.replace(microsecond=1)
-    assert read_moment(words.moment(at)) == T + timedelta(seconds=1)
-    assert read_moment(words.moment(T)) == T
+    assert read_moment(terminal_format.moment(at)) == T + timedelta(seconds=1)
+    assert read_moment(terminal_format.moment(T)) == T
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.tls import ServerCertificate
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.ui.web.server import serve_until_cancelled
+from threefold.ui.web.web_server import serve_until_cancelled
 
 __all__ = ["virtual_time"]  # a fixture
 CLOCK = SystemClock()

@@ -21,7 +21,7 @@ from tests.support.postgres.wal_pages import BASE, MB, PAGE, Log
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.postgres_versions import WAL_MAGICS, UnknownVersion
-from threefold.postgres.replication.messages import decode_backup, decode_stream
+from threefold.postgres.replication.stream_messages import decode_backup, decode_stream
 from threefold.postgres.server.control import parse_control, read_control, read_limits
 from threefold.postgres.wal import heap, heap_counts
 from threefold.postgres.wal import layout as wal

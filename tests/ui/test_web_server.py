@@ -10,7 +10,7 @@ import pytest
 from starlette.applications import Starlette
 
 from threefold.kernel.errors import Refused
-from threefold.ui.web.server import run_public
+from threefold.ui.web.web_server import run_public
 
 
 def test_a_server_whose_port_is_taken_is_refused_and_not_announced() -> None:

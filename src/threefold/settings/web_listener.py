@@ -9,7 +9,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.settings.sections.desk import DeskSection
 from threefold.settings.sections.web import WebServer
-from threefold.ui.web import server
+from threefold.ui.web import web_server
 
 
 def listener_of(section: WebServer, address: str, *, or_free_port: bool = False) -> socket.socket:
@@ -17,14 +17,14 @@ def listener_of(section: WebServer, address: str, *, or_free_port: bool = False)
 
     Raises BadInput for an address that needs TLS, and Refused if it is in use.
     """
-    server.check_address(address, type(section).model_fields["listen"].default)
+    web_server.check_address(address, type(section).model_fields["listen"].default)
     if not (is_loopback(address) or section.tls_certificate or section.behind_proxy):
         raise BadInput(
             f"cannot listen on {address} without TLS: the link and the pages would be sent unencrypted",
             hint=f"set tls_certificate and tls_key in {_name(section)}; behind a proxy with TLS, set behind_proxy and "
             "public_url",
         )
-    return server.listen(address, or_free_port=or_free_port)
+    return web_server.listen(address, or_free_port=or_free_port)
 
 
 def certificate_of(section: WebServer | DeskSection, folder: Path) -> tuple[Path, Path] | None:
@@ -33,7 +33,7 @@ def certificate_of(section: WebServer | DeskSection, folder: Path) -> tuple[Path
         return None
     key = section.tls_key or section.tls_certificate
     files = folder / section.tls_certificate.expanduser(), folder / key.expanduser()
-    return server.check_certificate(files, _name(section))
+    return web_server.check_certificate(files, _name(section))
 
 
 def _name(section: WebServer | DeskSection) -> str:

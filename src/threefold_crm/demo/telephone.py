@@ -19,7 +19,7 @@ from threefold.host.init.create import free_ports
 from threefold.host.up.processes import Child, accepts_connections, wait_until_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
-from threefold.kernel.protocols.webhook import verify_signature
+from threefold.kernel.protocols.webhook_signature import verify_signature
 from threefold_crm.demo.sip import LOOPBACK, Call, ContactCentre
 
 _RING_S: Final = 2.0

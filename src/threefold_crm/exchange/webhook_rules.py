@@ -1,7 +1,7 @@
 """The rules for sending webhooks: signatures, retry intervals, and the addresses that are not allowed.
 
-A delivery has the signature of kernel/protocols/webhook.py. A webhook with ``signing`` "standard" follows the Standard
-Webhooks specification (standardwebhooks.com) instead: ``Webhook-Signature: v1,<base64>`` is the HMAC-SHA256 of
+A delivery has the signature of kernel/protocols/webhook_signature.py. A webhook with ``signing`` "standard" follows the
+Standard Webhooks specification (standardwebhooks.com) instead: ``Webhook-Signature: v1,<base64>`` is the HMAC-SHA256 of
 ``<Webhook-Id>.<Webhook-Timestamp>.<body>``. The key is the part of the secret after ``whsec_``, decoded from base64.
 
 Pure.
@@ -18,7 +18,7 @@ from collections.abc import Callable
 from typing import Final
 from urllib.parse import urlsplit
 
-from threefold.kernel.protocols.webhook import sign
+from threefold.kernel.protocols.webhook_signature import sign
 from threefold_crm.model.errors import Invalid
 
 ATTEMPTS: Final = 12  # within about a day; then the delivery is a dead letter

@@ -7,7 +7,7 @@ from rich.console import Console
 
 from tests.support.plain_output import assert_plain
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import facts_table, table
+from threefold.cli.shared.terminal_format import facts_table, table
 
 TAKEN = "2026-12-21 13:57:22 UTC"
 RANGE = "0/2000028 (timeline 1)"

@@ -17,7 +17,7 @@ import threefold as package
 from tests.support.command_line import place, threefold  # noqa: F401 - a fixture
 from tests.support.command_tree import commands
 from tests.support.docs.grammar import parser, problem
-from threefold.cli.records import view as records_view
+from threefold.cli.records import records_view
 from threefold.cli.shared.invocation import for_shell, invocation, use_settings
 from threefold.kernel import local_files
 from threefold.kernel.output.hints import Shell, as_typed, commands_in

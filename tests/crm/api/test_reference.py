@@ -9,7 +9,7 @@ from typing import Any
 
 from tests.support import ROOT
 from tests.support.crm.api_world import api
-from threefold.kernel.protocols.webhook import sign
+from threefold.kernel.protocols.webhook_signature import sign
 from threefold_crm.model.record_types import RECORD_TYPES
 
 REFERENCE = ROOT / "docs/reference"

@@ -8,7 +8,7 @@ from base64 import b64encode
 
 import pytest
 
-from threefold.kernel.protocols.webhook import sign, verify_signature
+from threefold.kernel.protocols.webhook_signature import sign, verify_signature
 from threefold_crm.exchange import webhook_rules
 from threefold_crm.model.errors import Invalid
 

@@ -25,7 +25,7 @@ from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Polls, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold.kernel.protocols.webhook import verify_signature
+from threefold.kernel.protocols.webhook_signature import verify_signature
 from threefold_crm.exchange import webhook_rules, webhooks
 from threefold_crm.exchange.webhook_delivery import DeliveryWorker, create_deliveries
 from threefold_crm.exchange.webhook_sending import WebhookClient

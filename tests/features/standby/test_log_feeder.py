@@ -27,7 +27,7 @@ from threefold.features.standby.standby_tablespaces import NewTablespaces, place
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import account
-from threefold.postgres.server.folders import links, set_writable
+from threefold.postgres.server.data_folders import links, set_writable
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_name
 from threefold.postgres.wal.record_search import WholeRecord, find_records
 from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE, tablespace_oid

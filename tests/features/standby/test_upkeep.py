@@ -24,7 +24,7 @@ from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import discard_event
-from threefold.postgres.server.folders import links
+from threefold.postgres.server.data_folders import links
 from threefold.recover.server_settings import server_files
 
 pytestmark = pytest.mark.slow

@@ -11,8 +11,8 @@ from threefold.features.undo.records_results import WRITES, RestoreRequest, RowO
 from threefold.features.undo.web.form_queries import parse_query
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
-from threefold.ui.web.server import listen_on_loopback
-from threefold.ui.web.undo.view import message_parts, outcome_groups
+from threefold.ui.web.undo.job_view import message_parts, outcome_groups
+from threefold.ui.web.web_server import listen_on_loopback
 
 NOW = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 

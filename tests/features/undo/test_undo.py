@@ -16,7 +16,7 @@ from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.postgres.wal_log import commit
 from tests.support.undo.site import SILENT, counts, records_site, transaction_id
 from tests.support.waiting import until
-from threefold.cli.records.view import write_report
+from threefold.cli.records.records_view import write_report
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]

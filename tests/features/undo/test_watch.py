@@ -20,7 +20,7 @@ from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import Polls
 from threefold.features.undo.alerts.beacon import read_state
 from threefold.features.undo.alerts.log_follower import LogFollower
-from threefold.kernel.protocols.webhook import sign
+from threefold.kernel.protocols.webhook_signature import sign
 
 TABLES = "".join(
     f"CREATE TABLE {name} AS SELECT generate_series(1, {rows}) id;"

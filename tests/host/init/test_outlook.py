@@ -9,8 +9,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support import ROOT
-from threefold.cli.init.stores import outlook_lines
-from threefold.cli.init.terminal import wrapped
+from threefold.cli.init.prompts import wrapped
+from threefold.cli.init.store_report import outlook_lines
 from threefold.features.cost.price_table import terms_of
 from threefold.health.checks.requirements import check_keys
 from threefold.health.requirements.activity import ASSUMED, DAY_S, Activity

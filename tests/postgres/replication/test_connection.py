@@ -22,7 +22,8 @@ from threefold.postgres.replication.connection import (
     ReplicationLink,
     StreamEnd,
 )
-from threefold.postgres.replication.messages import (
+from threefold.postgres.replication.slots import invalidated
+from threefold.postgres.replication.stream_messages import (
     ArchiveData,
     ArchiveStarted,
     BackupProgress,
@@ -31,7 +32,6 @@ from threefold.postgres.replication.messages import (
     ManifestStarted,
     WalData,
 )
-from threefold.postgres.replication.slots import invalidated
 from threefold.postgres.server.process import Server, chown_tree
 from threefold.postgres.server_errors import MissingFile, UnusableSlot
 from threefold.postgres.wal.layout import segment_name, segment_no, segment_start

@@ -18,7 +18,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.postgres.replication.messages import WalData
+from threefold.postgres.replication.stream_messages import WalData
 from threefold.protect.leader.candidacy import Leadership
 from threefold.protect.leader.deployment import Deployment
 from threefold.protect.leader.epoch_leader import Leader

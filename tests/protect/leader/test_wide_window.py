@@ -17,7 +17,7 @@ from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.protocols import frames
-from threefold.postgres.replication.messages import WalData
+from threefold.postgres.replication.stream_messages import WalData
 from threefold.protect.leader.candidacy import Leadership
 from threefold.protect.leader.deployment import Deployment
 from threefold.protect.leader.epoch import Epoch

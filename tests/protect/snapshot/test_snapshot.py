@@ -27,7 +27,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.postgres.replication.messages import ArchiveData
+from threefold.postgres.replication.stream_messages import ArchiveData
 from threefold.protect.snapshot.run import take_snapshot
 from threefold.recover.plan.targets import Latest
 from threefold.storage.vault.chunk_store import Vault

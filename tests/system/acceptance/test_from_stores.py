@@ -34,7 +34,7 @@ from tests.support.sites.upgrading import earlier_build
 from tests.support.storage import store_servers
 from tests.support.waiting import Polls
 from threefold.cli.init import from_stores
-from threefold.cli.init.terminal import TerminalDialogue
+from threefold.cli.init.prompts import TerminalDialogue
 from threefold.cli.shared.output import Output
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores.given import given_stores

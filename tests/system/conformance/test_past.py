@@ -15,7 +15,7 @@ from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
 from tests.support.storage.store_servers import KeepingMinio, keeping_minio, minio, tutorial_bucket
 from tests.support.waiting import until
-from threefold.cli.shared.attack import showing_traces
+from threefold.cli.shared.attack_warning import showing_traces
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores import versions
 from threefold.storage.stores.address import StoreConfig

@@ -13,14 +13,9 @@ from typing import Final
 from rich.markup import escape
 
 from threefold.cli.alerts.options import SetOptions
-from threefold.cli.init.alerts import (
-    receiver_facts,
-    receiver_lines,
-    tried_heartbeat_lines,
-    try_receivers,
-)
+from threefold.cli.init.prompts import dialogue_of_process
+from threefold.cli.init.receiver_check import receiver_facts, receiver_lines, tried_heartbeat_lines, try_receivers
 from threefold.cli.init.restart import restart_lines
-from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.health.alerts.alerts_wiring import heartbeat_url

@@ -11,7 +11,7 @@ from threefold.cli.calls.options import BackOptions, CallsStatusOptions, LogOpti
 from threefold.cli.shared.common import ask_opener, settings_for_disaster, user_at_host
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import facts_table, moment
+from threefold.cli.shared.terminal_format import facts_table, moment
 from threefold.features.calls.call_switch import MAX_REASON_LENGTH
 from threefold.features.calls.calls_wiring import open_call_switch
 from threefold.features.calls.switch_record import CallRecord, CallStatus, Centre

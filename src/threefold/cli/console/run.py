@@ -42,7 +42,7 @@ from threefold.settings.console_folder import console_folder_of
 from threefold.settings.sections.host import load_host_console
 from threefold.settings.sections.web import ConsoleSection
 from threefold.settings.web_listener import certificate_of, listener_of
-from threefold.ui.web import server
+from threefold.ui.web import web_server
 
 UNVISITED_S: Final = 5.0  # after a start without a request
 IDLE_S: Final = 120.0  # after the last request
@@ -166,7 +166,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
             from threefold.cli.console.with_plan import add_plan  # noqa: PLC0415 - a slow import
 
             add_plan(running, given)
-        address = server.url_of(listener).removeprefix("http://")
+        address = web_server.url_of(listener).removeprefix("http://")
         console_folder.note_url(setup.folder, section.url(address))
         announce = partial(_announce, given, address, _links(setup.folder, section.url(address)))
         await serve(running, listener, section.public_url, certificate, announce)

@@ -12,7 +12,7 @@ from threefold.features.console.plan_site import plan_site_of
 from threefold.health.monitor.endpoint import parse_address
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.settings.web_listener import certificate_of, listener_of
-from threefold.ui.web import server
+from threefold.ui.web import web_server
 
 
 def add_plan(console: RunningConsole, given: ConsoleOptions) -> None:
@@ -38,6 +38,6 @@ def add_plan(console: RunningConsole, given: ConsoleOptions) -> None:
         with bound.pop() if bound else listener_of(own, own.listen) as listener:
             certificate = certificate_of(own, settings.folder)
             await running.opened.wait()
-            await server.serve_until_cancelled(running.application(), listener, certificate)
+            await web_server.serve_until_cancelled(running.application(), listener, certificate)
 
     console.also.update({"the plan's service": keep_plan, "the server for the plan's link": answer_link})

@@ -16,7 +16,7 @@ from rich.text import Text
 from threefold.cli.cost.options import CostOptions
 from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.features.cost.cost_report import CONFIGURED, CostReport, compared_store, facts
 from threefold.features.cost.measurements import YEAR_S, YearlyTraffic
 from threefold.features.cost.measuring import measure_cost

@@ -11,7 +11,7 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.cli.desk.options import ConnectOptions, FeedOptions
-from threefold.cli.init.terminal import dialogue_of_process, wrapped
+from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.shared.common import naming_stopped_stores
 from threefold.cli.shared.existing_database import administrator
 from threefold.features.crm_plugin import installed_crm

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from threefold.cli.drill.options import DrillRunOptions
 from threefold.cli.init.from_stores import FromStoresChoices, Made, held_lines, make_folder
-from threefold.cli.init.terminal import dialogue_of_process
+from threefold.cli.init.prompts import dialogue_of_process
 from threefold.host.init.from_stores.given import given_stores, serving_disks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable

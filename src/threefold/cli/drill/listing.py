@@ -9,7 +9,7 @@ from pathlib import Path
 from rich.console import RenderableType
 
 from threefold.cli.drill.options import DrillListOptions
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.features.drill.reports import report_words
 from threefold.features.drill.reports.archive import KnownReports, ReportArchive
 from threefold.features.drill.reports.drill_schedule import DrillHistory, Due, day_of

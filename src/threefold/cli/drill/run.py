@@ -14,9 +14,9 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.drill.options import DrillRunOptions
-from threefold.cli.shared import words
+from threefold.cli.shared import terminal_format
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.progress import BarProgress
+from threefold.cli.shared.progress_bar import BarProgress
 from threefold.features.cost.price_table import prices_of
 from threefold.features.drill import result_words, workspace
 from threefold.features.drill.drill_result import DrillResult
@@ -151,7 +151,7 @@ def _show(result: DrillResult, kept: KeptReport, unmatched: list[str], output: O
 
 
 def _steps(result: DrillResult) -> Table:
-    rows = words.table("step", "result", "took", title=f"Drill {result.id}")
+    rows = terminal_format.table("step", "result", "took", title=f"Drill {result.id}")
     rows.columns[2].justify = "right"
     for step in result.steps:
         colour = "yellow" if step.outcome == "passed" and step.not_passed else _COLOURS[step.outcome]
@@ -160,7 +160,7 @@ def _steps(result: DrillResult) -> Table:
 
 
 def _summary(result: DrillResult) -> Table:
-    rows = words.facts_table()
+    rows = terminal_format.facts_table()
     for title, text in result_words.summary(result):
         rows.add_row(title, escape(text))
     return rows

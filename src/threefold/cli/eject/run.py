@@ -10,7 +10,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.eject.options import EjectOptions
-from threefold.cli.shared.words import facts_table
+from threefold.cli.shared.terminal_format import facts_table
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
 from threefold.kernel.output.words import duration, plural, size
 from threefold.recover.eject.store_export import EjectResult

@@ -9,7 +9,7 @@ from rich.markup import escape
 
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.progress import JsonProgress
+from threefold.cli.shared.progress_bar import JsonProgress
 from threefold.features.failover.agent_beacon import BeaconWatch, read_agent
 from threefold.features.failover.failover_wiring import (
     lock_data_dir,

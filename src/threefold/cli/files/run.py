@@ -22,7 +22,7 @@ from rich.segment import Segment, Segments
 from rich.style import Style
 
 from threefold.cli.files.options import FilesListOptions, FilesRestoreOptions
-from threefold.cli.shared.words import moment, table
+from threefold.cli.shared.terminal_format import moment, table
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.words import plural, sentence, shown_path, size

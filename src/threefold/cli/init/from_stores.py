@@ -14,14 +14,14 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.cli.init.options import InitOptions
+from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.init.restart import restart_lines
 from threefold.cli.init.secrets import SecretQuestions
-from threefold.cli.init.terminal import dialogue_of_process, wrapped
-from threefold.cli.shared.attack import as_of_time, showing_traces
+from threefold.cli.shared.attack_warning import as_of_time, showing_traces
 from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import moment
+from threefold.cli.shared.terminal_format import moment
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.for_database.dialogue import Dialogue

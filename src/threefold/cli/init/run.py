@@ -7,9 +7,9 @@ import shlex
 
 from rich.markup import escape
 
-from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
-from threefold.cli.init.terminal import dialogue_of_process
+from threefold.cli.init.prompts import dialogue_of_process
+from threefold.cli.init.receiver_check import tried_choices
 from threefold.features.crm_plugin import required_crm
 from threefold.host.init.create import checked_passphrase, create_home, ports_with, refuse_unless_new
 from threefold.host.init.unattended_choices import Unattended, completed, from_options
@@ -25,7 +25,7 @@ _OF_NEW_DESK = ("administrator", "company", "sender", "tls_certificate", "tls_ke
 
 def init(given: InitOptions) -> None:
     if given.after_attack is not None:
-        from threefold.cli.init.after_attack import init_after_attack  # noqa: PLC0415 - only with --after-attack
+        from threefold.cli.init.after_attack_dialog import init_after_attack  # noqa: PLC0415 - only with --after-attack
 
         init_after_attack(given, load(given.after_attack / local_files.SETTINGS))
         return
@@ -45,13 +45,13 @@ def init(given: InitOptions) -> None:
     alerts = given.alert_webhook, given.alert_email or (), given.smtp_server, given.smtp_user
     unattended = Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat, phone=given.alert_phone)
     if given.desk is not None:
-        from threefold.cli.init.desk import init_desk  # noqa: PLC0415 - only with --desk
+        from threefold.cli.init.desk_dialog import init_desk  # noqa: PLC0415 - only with --desk
 
         init_desk(given, given.desk, passphrase, unattended)
         return
     unattended = from_options(unattended)
     if given.database is not None:
-        from threefold.cli.init.database import init_database  # noqa: PLC0415 - only with --database
+        from threefold.cli.init.database_dialog import init_database  # noqa: PLC0415 - only with --database
 
         init_database(given, given.database, passphrase, unattended)
         return

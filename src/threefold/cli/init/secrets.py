@@ -13,7 +13,7 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.cli.init.alerts import try_receivers
+from threefold.cli.init.receiver_check import try_receivers
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.host.init.for_database.dialogue import Dialogue

@@ -11,7 +11,7 @@ from rich.markup import escape
 from threefold.cli.keys.options import ExportOptions, KeysVerifyOptions, RotateOptions, SplitOptions
 from threefold.cli.shared.common import ask_passphrase, ask_shares
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.host.init.create import check_passphrase, new_passphrase
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring

@@ -10,7 +10,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.list.options import ListOptions
-from threefold.cli.shared.words import moment, table
+from threefold.cli.shared.terminal_format import moment, table
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.output.words import sentence, size
 from threefold.protect.reports.lost_data import DATABASE, FILES, Integrity

@@ -19,7 +19,7 @@ from rich.text import Text
 from threefold.cli.plan.options import LinkOptions, PdfOptions, PlanListOptions, SaveOptions, ShowOptions
 from threefold.cli.shared.common import ask_opener, settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
-from threefold.cli.shared.words import moment, table
+from threefold.cli.shared.terminal_format import moment, table
 from threefold.features.crm_plugin import required_crm
 from threefold.features.plan import plan_copies, plan_documents
 from threefold.features.plan.call_rules import CENTRES

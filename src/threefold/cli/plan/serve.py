@@ -12,7 +12,7 @@ from threefold.cli.shared.running_plan import RunningPlan
 from threefold.features.plan.plan_overview import way_to_plan
 from threefold.host.systemd.notify import notify_ready
 from threefold.settings.web_listener import certificate_of, listener_of
-from threefold.ui.web import server
+from threefold.ui.web import web_server
 
 
 def serve(given: PlanServeOptions) -> None:
@@ -32,9 +32,9 @@ async def _serve(given: PlanServeOptions) -> None:
         stack.push_async_callback(running.close)
         await running.open(settings)
         await stack.enter_async_context(running.metrics(given.metrics_listen))
-        address = server.url_of(listener).removeprefix("http://")
+        address = web_server.url_of(listener).removeprefix("http://")
         announce = partial(_announce, given.output, address, own.url(address))
-        await server.serve_http(running.application(), listener, announce, running.run, certificate)
+        await web_server.serve_http(running.application(), listener, announce, running.run, certificate)
 
 
 def _announce(output: Output, address: str, url: str) -> None:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from threefold.cli.protect.options import ProtectOptions
-from threefold.cli.shared.systems import serve_systems
+from threefold.cli.shared.serve_systems import serve_systems
 from threefold.features.cost.price_table import terms_of
 from threefold.features.desk.desk_feeder import DeskFeeder
 from threefold.features.drill.reports.stored_reports import StoredReports

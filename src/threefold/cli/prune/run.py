@@ -11,7 +11,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.prune.options import PruneOptions
-from threefold.cli.shared.words import facts_table, moment
+from threefold.cli.shared.terminal_format import facts_table, moment
 from threefold.health.checks.store_room import remedy_of_keeping
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.features import Feature

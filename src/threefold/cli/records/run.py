@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from dataclasses import asdict
 
-from threefold.cli.records import view as records_view
-from threefold.cli.records.common import ask, local_moment
+from threefold.cli.records import records_view
 from threefold.cli.records.options import (
     FindOptions,
     HistoryOptions,
@@ -13,6 +12,7 @@ from threefold.cli.records.options import (
     UndoOptions,
     command_options,
 )
+from threefold.cli.records.run_question import ask, local_moment
 from threefold.cli.shared.common import user_at_host
 from threefold.features.undo.records_results import Author, RestoreRequest, UndoRequest
 from threefold.features.undo.undo_words import command_words

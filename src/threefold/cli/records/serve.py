@@ -26,7 +26,7 @@ from threefold.kernel.report import log_event
 from threefold.postgres.conninfo import database_name
 from threefold.settings.components import open_parts
 from threefold.settings.sections.sections import Settings, load
-from threefold.ui.web import server
+from threefold.ui.web import web_server
 
 
 def serve(given: RecordsServeOptions) -> None:
@@ -44,14 +44,14 @@ async def _serve(given: RecordsServeOptions) -> None:
     name = settings.system.name
     application = records_app.create_app(runner, keys, system=name, operator=operator)
     any_port = listen is None and keys.api_token is None  # `threefold up` may use the configured one
-    with server.listen_on_loopback(listen or settings.records_listen, or_free_port=any_port) as listener:
-        url = server.url_of(listener)
+    with web_server.listen_on_loopback(listen or settings.records_listen, or_free_port=any_port) as listener:
+        url = web_server.url_of(listener)
         try:
             await service.get()  # reports invalid keys, and prompts for the passphrase, at the start
             announce = partial(_announce, given.output, url, page_path)
             async with serve_metrics("records-serve", name, given.metrics_listen, log_event) as endpoint:
                 with endpoint.publishing(runner.samples, lambda: "", system=name):
-                    await server.serve_http(application, listener, announce, runner.run_cleanup)
+                    await web_server.serve_http(application, listener, announce, runner.run_cleanup)
         finally:
             await runner.stop()
             await service.close()

@@ -18,8 +18,8 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.shared.progress import BarProgress
-from threefold.cli.shared.words import moment
+from threefold.cli.shared.progress_bar import BarProgress
+from threefold.cli.shared.terminal_format import moment
 from threefold.host.up.up_lock import is_free
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.installation import in_image

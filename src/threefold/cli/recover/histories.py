@@ -11,7 +11,7 @@ from textwrap import fill
 from typing import Final
 
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.shared.progress import BarProgress
+from threefold.cli.shared.progress_bar import BarProgress
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence

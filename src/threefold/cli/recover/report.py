@@ -19,7 +19,7 @@ from threefold.cli.recover.boot import Boot, present_boot, start_of_copy
 from threefold.cli.recover.files import FilesOutcome, Report
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import protection_steps
-from threefold.cli.shared import words
+from threefold.cli.shared import terminal_format
 from threefold.cli.shared.terminal import Terminal
 from threefold.host.init.from_stores.successor import has_source, is_recovered
 from threefold.kernel.output.words import duration, size
@@ -93,7 +93,7 @@ def isolation(connections: OutboundConnections) -> dict[str, Any]:
 
 def _table(done: RecoveryResult) -> Table:
     """Return the table of the phases and their durations."""
-    rows = words.table("phase", "took", title="Recovery")
+    rows = terminal_format.table("phase", "took", title="Recovery")
     rows.columns[1].justify = "right"
     for phase, seconds in done.seconds.items():
         rows.add_row(_PHASES.get(phase, phase), duration(seconds))

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from threefold.cli.sentinel.options import SentinelOptions
 from threefold.cli.shared.common import seconds_of
-from threefold.cli.shared.systems import serve_systems
+from threefold.cli.shared.serve_systems import serve_systems
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
 from threefold.features.failover.detection.monitor_report import REPORT_INTERVAL_S
 from threefold.features.failover.detection.sentinel import run_sentinel

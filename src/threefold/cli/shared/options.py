@@ -189,7 +189,7 @@ class AsOfOptions(KeyOptions):
     @cached_property
     def settings(self) -> "Settings":
         """Read at the first use, with the time of the option. Raises BadInput."""
-        from threefold.cli.shared.attack import as_of_time
+        from threefold.cli.shared.attack_warning import as_of_time
 
         if self.as_of is None:
             return super().settings

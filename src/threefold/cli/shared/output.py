@@ -168,7 +168,7 @@ class Output:
     @contextmanager
     def progress(self) -> Iterator[Progress]:
         """JSON lines with ``--json``, a bar on a terminal, plain lines otherwise, nothing with ``--quiet``."""
-        from threefold.cli.shared.progress import BarProgress, JsonProgress
+        from threefold.cli.shared.progress_bar import BarProgress, JsonProgress
         from threefold.cli.shared.terminal import Terminal
 
         if self.as_json:

@@ -21,7 +21,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.settings.components import open_parts, store_configs
 from threefold.settings.sections.sections import Settings
-from threefold.ui.web.access import Exposure
+from threefold.ui.web.secret_link import Exposure
 
 _REOPEN_PAUSE_S: Final = 10.0
 

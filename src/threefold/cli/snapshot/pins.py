@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from rich.markup import escape
 
-from threefold.cli.shared.words import moment
+from threefold.cli.shared.terminal_format import moment
 from threefold.cli.snapshot.options import SnapshotOptions
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.protect.leader.production_choice import require_production

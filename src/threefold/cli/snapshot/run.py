@@ -12,8 +12,8 @@ from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.progress import BarProgress
-from threefold.cli.shared.words import facts_table, moment
+from threefold.cli.shared.progress_bar import BarProgress
+from threefold.cli.shared.terminal_format import facts_table, moment
 from threefold.cli.snapshot.options import SnapshotOptions, SnapshotSource
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable

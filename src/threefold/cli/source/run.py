@@ -13,7 +13,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.common import execute, until_signal
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import facts_table, moment, table
+from threefold.cli.shared.terminal_format import facts_table, moment, table
 from threefold.cli.source.options import (
     CompareOptions,
     PromoteOptions,

@@ -7,7 +7,7 @@ from shlex import quote
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.cli.status.files import coloured
 from threefold.cli.status.view import indented
 from threefold.health.rules.cause_words import plain

@@ -8,7 +8,7 @@ from typing import Final
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.health.requirements.applications import NO_FILES, without_files
 from threefold.health.rules.protection import Protection
 from threefold.health.status.status_words import TONES, Tone, files_remarks, files_rpo_text

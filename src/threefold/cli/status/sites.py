@@ -5,7 +5,7 @@ from __future__ import annotations
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.cli.status.files import COLOURS
 from threefold.features.failover import failover_health
 from threefold.health.status.status_words import StatusLine

@@ -12,7 +12,7 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import facts_table, table
+from threefold.cli.shared.terminal_format import facts_table, table
 from threefold.cli.status.files import COLOURS, files_lines
 from threefold.cli.status.sites import sites_lines
 from threefold.features.undo.alerts.beacon import Alert

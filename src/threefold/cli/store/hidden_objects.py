@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.shared.attack import showing_traces
+from threefold.cli.shared.attack_warning import showing_traces
 from threefold.cli.shared.options import CONFIG, AsOfOptions, KeyOptions
 from threefold.host.init.from_stores.successor import is_new
 from threefold.kernel.crypto.wrapped_keys import WrongOpener

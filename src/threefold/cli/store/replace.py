@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from rich.markup import escape
 
+from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.init.restart import restart_lines
-from threefold.cli.init.terminal import dialogue_of_process
 from threefold.cli.shared.common import execute
 from threefold.cli.store.options import ReplaceOptions
 from threefold.health.checks.site_stores import site_finding

@@ -9,7 +9,7 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import moment, table
+from threefold.cli.shared.terminal_format import moment, table
 from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StoreStatusOptions
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.majority import QUORUM

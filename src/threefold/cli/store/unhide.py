@@ -12,9 +12,9 @@ from typing import Any, Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.init.terminal import dialogue_of_process
+from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.words import table
+from threefold.cli.shared.terminal_format import table
 from threefold.cli.store.options import UnhideOptions
 from threefold.host.init.from_stores.given import given_stores
 from threefold.kernel.clock import SystemClock

@@ -27,9 +27,9 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
     if given.stores_only or up_is_service() or not _may_lack_secrets(home):
         _warn_of_stores(home, given)
         return home
+    from threefold.cli.init.prompts import TerminalDialogue  # noqa: PLC0415
     from threefold.cli.init.restart import restart_lines  # noqa: PLC0415 - a complete folder does not need these
     from threefold.cli.init.secrets import SecretQuestions  # noqa: PLC0415
-    from threefold.cli.init.terminal import TerminalDialogue  # noqa: PLC0415
     from threefold.host.init.for_database.dialogue import Dialogue  # noqa: PLC0415
     from threefold.host.systemd.folder_services import running_services  # noqa: PLC0415
 

@@ -16,7 +16,7 @@ from rich.table import Table
 from rich.text import Text
 
 from threefold.cli.shared.options import KeyOptions
-from threefold.cli.shared.words import facts_table, moment, table
+from threefold.cli.shared.terminal_format import facts_table, moment, table
 from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, FinishOptions, ForgetOptions, UpgradeCheckOptions
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.features import Feature

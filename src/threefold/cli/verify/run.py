@@ -7,7 +7,7 @@ from dataclasses import asdict
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import facts_table
+from threefold.cli.shared.terminal_format import facts_table
 from threefold.cli.verify.options import VerifyOptions
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity

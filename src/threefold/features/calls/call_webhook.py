@@ -11,7 +11,7 @@ from threefold.features.calls.switch_record import CallRecord, Centre, id_hash
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.network.http_client import HttpRequest, NoAnswer, send
-from threefold.kernel.protocols.webhook import webhook_headers
+from threefold.kernel.protocols.webhook_signature import webhook_headers
 
 _HINT: Final = "check the receiver and [calls] webhook, then switch again"
 _TIMEOUT_HINT: Final = "check the receiver, and raise [calls] timeout if it is slow"

@@ -19,7 +19,7 @@ from typing import Final
 from threefold.kernel.disk import secret_file
 from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput, Damaged, Refused
-from threefold.ui.web.access import matches
+from threefold.ui.web.secret_link import matches
 
 LOCK: Final = "console.lock"
 

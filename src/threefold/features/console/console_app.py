@@ -42,9 +42,9 @@ from threefold.features.console.restored_files import keep_removing_expired, res
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.output.words import first_line
 from threefold.kernel.report import log_event
-from threefold.ui.web import assets, server
-from threefold.ui.web.access import Denial, Exposure, check_origin, check_size, guarded, split_link
-from threefold.ui.web.undo.routes import status_of
+from threefold.ui.web import assets, web_server
+from threefold.ui.web.secret_link import Denial, Exposure, check_origin, check_size, guarded, split_link
+from threefold.ui.web.undo.undo_routes import status_of
 
 ASSETS: Final = Path(__file__).parent / "static"
 _WITHOUT_LINK: Final = {"/": ("enter.html", 403), "/enter.js": ("enter.js", 200)}  # the CRM's bell links to "/"
@@ -130,7 +130,7 @@ async def serve(
     app = create_app(console, Exposure(public_url, only_public_host=True))
     async with console.resources:
         console.resources.push_async_callback(console.systems.close)
-        await server.serve_http(
+        await web_server.serve_http(
             app, listener, on_ready, partial(_run_further_work, console), certificate, console.traffic
         )
 

@@ -12,7 +12,7 @@ from threefold.features.console.access_links import Links
 from threefold.features.console.jobs.launcher import Jobs
 from threefold.features.console.shown_systems import Systems
 from threefold.kernel.clock import Clock
-from threefold.ui.web.server import ServerTraffic
+from threefold.ui.web.web_server import ServerTraffic
 
 T = TypeVar("T")
 

@@ -21,7 +21,7 @@ from threefold.kernel.output.hints import Shell, as_typed
 from threefold.kernel.output.user_shell import any_shell
 from threefold.kernel.output.words import duration, size
 from threefold.ui.web import assets
-from threefold.ui.web.undo.view import message_parts
+from threefold.ui.web.undo.job_view import message_parts
 
 SYSTEM: Final = "/s/{system}"
 TEMPLATES: Final = assets.environment(

@@ -22,7 +22,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.settings.components import open_parts
 from threefold.settings.sections.sections import load
-from threefold.ui.web import server
+from threefold.ui.web import web_server
 
 
 class RecordsSite:
@@ -91,8 +91,8 @@ def add_api(console: RunningConsole, database: str) -> None:
     api = records_app.create_app(
         records_of(console, system, database).of_operators, secrets, system=system.name, operator=""
     )
-    listener = console.resources.enter_context(server.listen_on_loopback(settings.records_listen))
-    console.also["the records API"] = lambda: server.serve_until_cancelled(api, listener.dup(), None)
+    listener = console.resources.enter_context(web_server.listen_on_loopback(settings.records_listen))
+    console.also["the records API"] = lambda: web_server.serve_until_cancelled(api, listener.dup(), None)
 
 
 async def remove_abandoned_copies(console: RunningConsole) -> None:

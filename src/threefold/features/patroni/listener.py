@@ -22,7 +22,7 @@ from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, 
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
-from threefold.ui.web import access
+from threefold.ui.web import secret_link
 
 _STATUS: Final = {BadInput: 400, Refused: 409, Unavailable: 503, Damaged: 500, ThreefoldError: 500}
 _MAX_WORK_S: Final = 120.0  # for a client that has gone without closing its connection
@@ -34,9 +34,9 @@ def application(source: LogSource, token: str, report: Report) -> ASGIApp:
 
     async def deny(request: Request) -> Response | None:
         """Return the error response for a request with a wrong token or an unacceptable size, or None to admit it."""
-        if not access.matches(request.headers.get("authorization", ""), f"Bearer {token}"):
+        if not secret_link.matches(request.headers.get("authorization", ""), f"Bearer {token}"):
             return _error(BadInput("wrong token", hint="--token-file needs the secret of [catch_up] token"), 401)
-        denial = access.check_size(request)
+        denial = secret_link.check_size(request)
         return denial and _error(BadInput(denial.message, hint=denial.hint), denial.status)
 
     async def log(_: Request) -> Response:
@@ -77,7 +77,7 @@ def application(source: LogSource, token: str, report: Report) -> ASGIApp:
         Route(f"{ROUTES}/fence", fence, methods=["POST"]),
         Route(f"{ROUTES}/wal", wal),
     ]
-    return access.guarded(Starlette(routes=routes, exception_handlers={ThreefoldError: failed}), deny)
+    return secret_link.guarded(Starlette(routes=routes, exception_handlers={ThreefoldError: failed}), deny)
 
 
 async def _in_time(work: Coroutine[Any, Any, T]) -> T:

@@ -116,7 +116,7 @@ def local_logins(settings: Settings) -> list[str]:
 async def serve_catch_up(parts: Components, cache: EntryCache, report: Report) -> None:
     """Run the listener until it is cancelled. Raises BadInput, Refused."""
     from threefold.features.patroni.listener import application  # noqa: PLC0415 - slow, and most systems have none
-    from threefold.ui.web import server  # noqa: PLC0415
+    from threefold.ui.web import web_server  # noqa: PLC0415
 
     settings, own = parts.settings, parts.settings.catch_up
     token = settings.secret(own.token or "")
@@ -125,7 +125,7 @@ async def serve_catch_up(parts: Components, cache: EntryCache, report: Report) -
     certificate = None
     if own.tls_certificate is not None:
         files = settings.path(own.tls_certificate), settings.path(own.tls_key or own.tls_certificate)
-        certificate = server.check_certificate(files, "[catch_up]")
-    with server.listen(own.listen) as listener:
+        certificate = web_server.check_certificate(files, "[catch_up]")
+    with web_server.listen(own.listen) as listener:
         report("listening for catch-ups", address=own.listen, tls=certificate is not None)
-        await server.serve_until_cancelled(application(_source(parts, cache), token, report), listener, certificate)
+        await web_server.serve_until_cancelled(application(_source(parts, cache), token, report), listener, certificate)

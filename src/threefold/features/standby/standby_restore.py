@@ -25,7 +25,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control
-from threefold.postgres.server.folders import set_writable
+from threefold.postgres.server.data_folders import set_writable
 from threefold.postgres.wal.timeline import parse_history
 from threefold.recover import conf_overrides
 from threefold.recover.folder.destination import Destination

@@ -34,7 +34,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control, read_limits
-from threefold.postgres.server.folders import set_writable
+from threefold.postgres.server.data_folders import set_writable
 from threefold.postgres.server.process import Server
 from threefold.recover import conf_overrides
 from threefold.recover.folder.durable_writes import disk_errors, write_durably

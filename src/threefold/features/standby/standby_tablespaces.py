@@ -20,7 +20,7 @@ from typing import Final
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import ServerAccount
-from threefold.postgres.server.folders import links, running_folders, set_writable
+from threefold.postgres.server.data_folders import links, running_folders, set_writable
 from threefold.postgres.wal.layout import PAGE_BYTES, parse_segment_name
 from threefold.postgres.wal.record_search import RecordType, WholeRecord, find_records, patches
 from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE, DROP_TABLESPACE, location, tablespace_oid

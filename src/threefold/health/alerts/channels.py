@@ -12,7 +12,7 @@ from threefold.features.undo.alerts.beacon import Alert
 from threefold.health.alerts.messages import Message, mass_change_message
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.http_client import timed_out
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 
 # Blocks until the receiver has accepted the message. Raises ThreefoldError, without a secret in its text.
 Channel = Callable[[Message, datetime], None]

@@ -12,7 +12,7 @@ from threefold.health.alerts.messages import Message
 from threefold.health.alerts.webhook_formats import Format, body_of, format_of, is_from_ntfy, refusal_in
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.network.http_client import HttpRequest, send_blocking, try_connection
-from threefold.kernel.protocols.webhook import webhook_headers
+from threefold.kernel.protocols.webhook_signature import webhook_headers
 
 _ANSWER_BYTES: Final = 4096
 

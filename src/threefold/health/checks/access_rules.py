@@ -12,7 +12,7 @@ from typing import Final
 
 from threefold.health.checks.context import Context
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.sql import read_only_session
 from threefold.recover.machine.clusters import RULE_FILES, Cluster, debian_clusters
 

@@ -16,7 +16,7 @@ from threefold.health.rules.causes import ON_OWN_DISK
 from threefold.kernel import local_files
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import size
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.sql import read_only_session
 from threefold.settings.components import config_of
 from threefold.storage.stores.address import is_sftp

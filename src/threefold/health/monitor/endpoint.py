@@ -31,7 +31,7 @@ from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import TARGETS_VARIABLE
 from threefold.kernel.output.metrics import BUCKETS_S, Histogram, Metric, Sample
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.kernel.report import Report
 from threefold.kernel.version import version
 

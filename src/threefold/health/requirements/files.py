@@ -23,7 +23,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import plural, size
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn

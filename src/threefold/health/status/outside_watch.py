@@ -18,7 +18,7 @@ import psutil
 from threefold.health.alerts.alerts_wiring import heartbeat_url, receivers_of
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.registry import registration
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings

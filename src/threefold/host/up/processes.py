@@ -23,7 +23,7 @@ import psutil
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.process import log_format
 from threefold.kernel.process.child_process import python_command, start_child_async
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 
 OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
 _BUFFER_BYTES = 1 << 20

@@ -29,7 +29,7 @@ from threefold.host.up.shutdown import stop_agent, switched_agents
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.protect.guard.guard_wiring import guard_files

@@ -28,8 +28,8 @@ from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote, unquote, urlsplit
 
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.kernel.process.lean_import import import_lean
-from threefold.kernel.process.threads import in_own_thread
 
 if TYPE_CHECKING:
     import httpx

@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from ipaddress import ip_address
 from typing import Any
 
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 
 _Query = tuple[Any, ...]  # the arguments of socket.getaddrinfo
 

@@ -1,5 +1,6 @@
 """Runs the work of a process: its tasks, its threads and its children.
 
-tasks.py, threads.py and child_process.py start and end that work. start_order.py and restart_policy.py say when it
-starts. planned.py and stop_mark.py recognise a planned stop. lean_import.py and process_image.py keep a process small.
+tasks.py, daemon_thread.py and child_process.py start and end that work. start_order.py and restart_policy.py say when
+it starts. planned.py and stop_mark.py recognise a planned stop. lean_import.py and process_image.py keep a process
+small.
 """

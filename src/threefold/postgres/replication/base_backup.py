@@ -15,9 +15,9 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import literal
 from threefold.postgres import server_errors
 from threefold.postgres.liveness import Work
-from threefold.postgres.replication import messages
+from threefold.postgres.replication import stream_messages
 from threefold.postgres.replication.checksum_failures import FailedFile, failed_files
-from threefold.postgres.replication.messages import (
+from threefold.postgres.replication.stream_messages import (
     ArchiveData,
     ArchiveStarted,
     BackupProgress,
@@ -154,7 +154,7 @@ async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:  # noqa: C901 
             if length == _FULL_MESSAGE_BYTES and size < _BATCH_BYTES:
                 continue
         elif length > 0:
-            event = messages.decode_backup(message, in_manifest=in_manifest)
+            event = stream_messages.decode_backup(message, in_manifest=in_manifest)
             in_manifest = in_manifest or isinstance(event, ManifestStarted)
         if batch and not isinstance(event, BackupProgress):
             data, batch, unyielded, size = b"".join(batch), [], unyielded + size, 0

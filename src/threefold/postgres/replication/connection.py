@@ -31,13 +31,10 @@ from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.liveness import Work
-from threefold.postgres.replication import messages
+from threefold.postgres.replication import stream_messages
 from threefold.postgres.replication.base_backup import BackupEvent, base_backup
-from threefold.postgres.replication.messages import (
-    Keepalive,
-    WalData,
-)
 from threefold.postgres.replication.socket_watch import SocketWatch
+from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.postgres.replication.wire import Wire, broken, refusal, sqlstate, text, tuples
 
 DRAIN_BYTES_MAX = 4 * 2**20
@@ -185,7 +182,7 @@ class ReplicationLink:
             raise broken(error) from None
         while not isinstance(await self.receive(), StreamEnd):
             pass  # skip the messages that were sent before the end
-        return messages.moment(received[-1].sent_at)
+        return stream_messages.moment(received[-1].sent_at)
 
     async def timeline_history(self, timeline: int) -> bytes | None:
         """Fetch the content of the timeline's ``.history`` file. Returns None for timeline 1, which has none."""
@@ -278,7 +275,7 @@ class ReplicationLink:
                     self._pg.consume_input()
                     length, message = self._pg.get_copy_data(1)
                 if length > 0:
-                    got.append(messages.decode_stream(message))
+                    got.append(stream_messages.decode_stream(message))
                     size += length
                 elif length < 0:
                     self._stream = _CopyState.ENDING
@@ -322,7 +319,7 @@ class ReplicationLink:
             while size < DRAIN_BYTES_MAX:
                 length, message = pg.get_copy_data(1)
                 if length > 0:
-                    got.append(messages.decode_stream(message))
+                    got.append(stream_messages.decode_stream(message))
                     size += length
                 elif length < 0:
                     self._stream = _CopyState.ENDING
@@ -364,8 +361,8 @@ class ReplicationLink:
         Never waits: data that does not fit into the socket's buffer is sent later. `receive` reports a lost connection.
         """
         self._reported = (written, flushed, applied)
-        sent_at = messages.microseconds(self._clock.now())
-        message = messages.encode_status(
+        sent_at = stream_messages.microseconds(self._clock.now())
+        message = stream_messages.encode_status(
             written=written, flushed=flushed, applied=applied, sent_at=sent_at, reply=reply
         )
         try:

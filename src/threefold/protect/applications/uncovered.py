@@ -21,7 +21,7 @@ from typing import Final
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.applications.acceptance import quoted
 from threefold.protect.applications.database_pattern import EVERY_DATABASE, excluded_in_each, includes, is_pattern
 from threefold.protect.applications.known_applications import Application, PresetFiles, may_lack_files

@@ -12,7 +12,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.spare_files import NO_ROOM
 from threefold.kernel.errors import BadInput
 from threefold.kernel.process.child_process import python_command, start_child
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.guard import process_lock
 from threefold.protect.guard.folder import DETACHED, GuardFolder, hand_over
 

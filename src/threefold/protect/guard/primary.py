@@ -21,7 +21,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
-from threefold.postgres.replication.messages import WalData
+from threefold.postgres.replication.stream_messages import WalData
 from threefold.postgres.text_loader import with_text
 from threefold.protect.guard.policy import Reading
 from threefold.protect.primary.agent_links import STAND_IN, WalSender

@@ -21,7 +21,7 @@ from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd, SystemIdentity
-from threefold.postgres.replication.messages import WalData
+from threefold.postgres.replication.stream_messages import WalData
 from threefold.postgres.server_errors import MissingFile
 from threefold.postgres.wal.layout import OtherHistory, first_whole_record_after, segment_no, segment_start
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces

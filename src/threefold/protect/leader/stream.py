@@ -29,8 +29,8 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.metrics import Histogram
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
-from threefold.postgres.replication.messages import Keepalive, WalData
 from threefold.postgres.replication.socket_watch import SocketWatch
+from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.protect.leader.group_commit import Gathering, GroupCommit
 from threefold.protect.leader.spool_manager import STALLED_S, SpoolManager
 from threefold.protect.primary.commit_wait import PrimaryState

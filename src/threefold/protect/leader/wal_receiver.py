@@ -14,7 +14,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
-from threefold.postgres.replication.shutdown import unless_blocking_shutdown
+from threefold.postgres.replication.primary_shutdown import unless_blocking_shutdown
 from threefold.postgres.replication.slots import end_stream, invalidated, is_running_out
 from threefold.postgres.server_errors import MissingFile, SlotInUse, UnusableSlot
 from threefold.postgres.wal.timeline import parse_history

@@ -35,7 +35,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.postgres_versions import require_known
 from threefold.postgres.replication.base_backup import BackupEnded, BackupEvent, BackupStarted
 from threefold.postgres.replication.connection import SystemIdentity
-from threefold.postgres.replication.messages import (
+from threefold.postgres.replication.stream_messages import (
     ArchiveData,
     ArchiveStarted,
     BackupProgress,

@@ -32,7 +32,7 @@ from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural, shown_path
 from threefold.kernel.parsing.time_text import iso
-from threefold.postgres.server.folders import links
+from threefold.postgres.server.data_folders import links
 from threefold.protect.files.later import bringing as later_restore
 from threefold.protect.files.later.placing import can_place_in
 from threefold.protect.files.later.record import RecordWriter, State, read_state, remove_record

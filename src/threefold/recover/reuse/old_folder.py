@@ -22,7 +22,7 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.binaries import major_of
-from threefold.postgres.server.folders import links, running_folders
+from threefold.postgres.server.data_folders import links, running_folders
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, parse_segment_name, records
 from threefold.postgres.wal.timed_records import TimedKind, timed_backwards
 from threefold.recover.folder.destination import Destination, refuse_running

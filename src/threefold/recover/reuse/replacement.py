@@ -19,7 +19,7 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural
-from threefold.postgres.server.folders import set_writable
+from threefold.postgres.server.data_folders import set_writable
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.files.restoring.result import Listing

@@ -26,7 +26,7 @@ import httptools
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.network.tcp import discard_on_close
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.storage.line.carrier import announce
 from threefold.storage.stores.connecting.dialer import Dialer
 from threefold.storage.stores.failures import RequestFailure, not_connected, of_status

@@ -23,7 +23,7 @@ from threefold.kernel.report import log_event
 from threefold.settings import components, master_keys
 from threefold.settings.sections.sections import CrmSettings, load, load_crm
 from threefold.settings.web_listener import certificate_of
-from threefold.ui.web.server import check_address, run_public
+from threefold.ui.web.web_server import check_address, run_public
 from threefold_crm.commands.crm.options import (
     InviteOptions,
     ReadOnlyAction,

@@ -5,14 +5,14 @@ from __future__ import annotations
 from rich.console import Group, RenderableType
 from rich.text import Text
 
-from threefold.cli.shared import words
+from threefold.cli.shared import terminal_format
 from threefold.kernel.output.words import duration
 from threefold_crm.demo.two_sites import FailoverOutcome, SwitchMeasurements, TwoSites
 
 
 def failover_table(outcome: FailoverOutcome) -> RenderableType:
     """The confirmed and lost questions of the customers, and the duration of each switch."""
-    rows = words.facts_table("Summary")
+    rows = terminal_format.facts_table("Summary")
     verdict = outcome.verdict
     if verdict is not None:
         mark = "[bold green]0[/]" if not verdict.lost else f"[bold red]{len(verdict.lost)}[/]"

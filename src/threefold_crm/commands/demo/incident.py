@@ -10,7 +10,7 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
-from threefold.cli.shared import words
+from threefold.cli.shared import terminal_format
 from threefold.kernel.output.words import duration
 from threefold_crm.commands.demo.failover import failover_closing_note
 from threefold_crm.demo.incident_day import IncidentDay
@@ -24,7 +24,7 @@ def incident_tables(outcome: IncidentOutcome) -> RenderableType:
 
 
 def _review(review: Mapping[str, Any]) -> Table:
-    rows = words.facts_table("The CRM's review")
+    rows = terminal_format.facts_table("The CRM's review")
     for each in review["times"].values():
         rows.add_row(each["label"].lower(), "not known" if each["seconds"] is None else duration(each["seconds"]))
     objectives = review["objectives"]
@@ -36,7 +36,7 @@ def _review(review: Mapping[str, Any]) -> Table:
 
 
 def _measured(outcome: IncidentOutcome) -> Table:
-    rows = words.facts_table("What the customers saw")
+    rows = terminal_format.facts_table("What the customers saw")
     if verdict := outcome.verdict:
         lost = f"[bold red]{len(verdict.lost)}[/]" if verdict.lost else "[bold green]0[/]"
         rows.add_row("questions", f"[bold]{verdict.promised:,}[/] confirmed, {lost} lost, {len(verdict.twice)} twice")

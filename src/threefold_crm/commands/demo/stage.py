@@ -20,7 +20,7 @@ from rich.spinner import Spinner
 from rich.table import Table
 from rich.text import Text
 
-from threefold.cli.shared import words
+from threefold.cli.shared import terminal_format
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal import Terminal
 from threefold.kernel.clock import Clock, SystemClock
@@ -204,7 +204,7 @@ def _bars(rates: Sequence[int]) -> str:
 
 def outcome_table(outcome: DemoOutcome) -> RenderableType:
     """The summary: the confirmed and lost changes, and the measurements."""
-    rows = words.facts_table("Summary")
+    rows = terminal_format.facts_table("Summary")
     verdict = outcome.latest
     if verdict is not None:
         mark = "[bold green]0[/]" if verdict.exact else f"[bold red]{verdict.lost_changes}[/]"

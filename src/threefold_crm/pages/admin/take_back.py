@@ -9,8 +9,8 @@ from uuid import UUID
 from fastapi import Request
 
 from threefold.ui.web.undo.backend import Json
-from threefold.ui.web.undo.routes import PageHost, records_router
-from threefold.ui.web.undo.view import listed_changes
+from threefold.ui.web.undo.job_view import listed_changes
+from threefold.ui.web.undo.undo_routes import PageHost, records_router
 from threefold_crm.cases import admin_queries
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.pages.query_parameters import id_or_none

@@ -18,9 +18,9 @@ from threefold.features.undo.records_results import UndoRequest
 from threefold.features.undo.undo_words import command_words, with_options
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import duration
-from threefold.ui.web.undo import routes
+from threefold.ui.web.undo import undo_routes
 from threefold.ui.web.undo.backend import Json, RecordsBackend
-from threefold.ui.web.undo.routes import Handler, PageHost
+from threefold.ui.web.undo.undo_routes import Handler, PageHost
 
 _PATH: Final = "/records"
 _FIRST_PERIOD: Final = urlencode({"since": "24 hours ago"})
@@ -34,7 +34,7 @@ async def _answer(path: str, handler: Handler, visit: Visit) -> Response:
     if not (visit.is_operator or path in _OF_VIEWERS):
         error = Refused("this page needs the operator's link", hint="`threefold console --link` prints it")
         return host.page("problem", 403, error=error)
-    return await routes.answer(partial(_apply, visit) if path.endswith("/apply") else handler, visit.request, host)
+    return await undo_routes.answer(partial(_apply, visit) if path.endswith("/apply") else handler, visit.request, host)
 
 
 def _host(visit: Visit) -> PageHost:
@@ -85,5 +85,5 @@ def _entry(visit: Visit, preview_id: str) -> ConsoleJob:
 
 ROUTES = [
     route(SYSTEM + _PATH + path, partial(_answer, path, handler), method)
-    for method, path, handler in routes.ROUTES_WITH_LOGIN
+    for method, path, handler in undo_routes.ROUTES_WITH_LOGIN
 ]

@@ -17,7 +17,7 @@ from starlette.responses import Response
 from threefold.features.plan.site import PlanSite
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.ui.web.access import Denial, Exposure, check_origin, check_size, matches, split_link
+from threefold.ui.web.secret_link import Denial, Exposure, check_origin, check_size, matches, split_link
 
 _MAX_AGE_S: Final = 2.0
 _MAX_AGE_FOR_WRONG_LINK_S: Final = 10.0

@@ -26,7 +26,7 @@ from threefold.features.plan.web.plan_access import check_link, check_request, d
 from threefold.features.plan.web.plan_visit import STYLES, TEMPLATES, PlanVisit
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.ui.web import assets
-from threefold.ui.web.access import Denial, Exposure, guarded
+from threefold.ui.web.secret_link import Denial, Exposure, guarded
 
 
 def create_entrance(site: Callable[[], PlanSite], exposure: Exposure) -> ASGIApp:

@@ -27,7 +27,7 @@ from threefold.features.undo.undo_session import RoleLogin
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import check_not_repeated
-from threefold.ui.web.undo.view import MAX_ROWS
+from threefold.ui.web.undo.job_view import MAX_ROWS
 
 JobKind = Literal["changes", "find", "history", "undo", "restore"]
 _FIELDS: Final = {

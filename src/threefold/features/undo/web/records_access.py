@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
 from threefold.kernel.errors import BadInput
-from threefold.ui.web.access import Denial, Exposure, check_origin, check_size, matches, split_link
+from threefold.ui.web.secret_link import Denial, Exposure, check_origin, check_size, matches, split_link
 
 API_PREFIX: Final = "/api/v1"
 _MIN_TOKEN_LENGTH: Final = 16

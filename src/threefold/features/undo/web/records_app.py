@@ -21,9 +21,9 @@ from threefold.features.undo.web.records_access import API_PREFIX, AccessSecrets
 from threefold.features.undo.web.records_jobs import error_json
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.ui.web import assets
-from threefold.ui.web.access import guarded
+from threefold.ui.web.secret_link import guarded
 from threefold.ui.web.undo.backend import Json, LoginBackend
-from threefold.ui.web.undo.routes import ROUTES_WITH_LOGIN, PageHost, records_router, status_of
+from threefold.ui.web.undo.undo_routes import ROUTES_WITH_LOGIN, PageHost, records_router, status_of
 
 _OPTIONAL_UUID = r"^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$"
 

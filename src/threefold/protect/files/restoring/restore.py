@@ -20,7 +20,7 @@ from typing import Final
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.files.restoring.attributes import OwnerRule, Owners, default_rule
 from threefold.protect.files.restoring.disk import is_temporary, opened_parent, sync_file_system
 from threefold.protect.files.restoring.fetcher import Fetcher, with_target_paths

@@ -24,7 +24,7 @@ from itertools import chain, groupby, islice
 from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
-from threefold.kernel.process.threads import in_own_thread
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.files.sources import xattrs
 from threefold.protect.files.sources.changes import HAS_KEY, MAX_NAMED, SPECIAL, WITHHELD
 from threefold.protect.files.sources.holes import chunks_of

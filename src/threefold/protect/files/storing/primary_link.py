@@ -19,10 +19,10 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.hosts import next_primary_dsn, unless_superseded
-from threefold.postgres.replication import messages
+from threefold.postgres.replication import stream_messages
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
-from threefold.postgres.replication.messages import Keepalive, WalData
-from threefold.postgres.replication.shutdown import unless_blocking_shutdown
+from threefold.postgres.replication.primary_shutdown import unless_blocking_shutdown
+from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.files.watching.observer import Primary
 from threefold.protect.primary.agent_links import CUT_OFF
@@ -123,7 +123,7 @@ class PrimaryLink:
             if isinstance(message, WalData):
                 primary.position = message.start + len(message.data)
             else:
-                self._ahead.append(_ahead(messages.moment(message.sent_at), primary.clock.now()))
+                self._ahead.append(_ahead(stream_messages.moment(message.sent_at), primary.clock.now()))
                 primary.ahead_us = max(self._ahead)
                 if message.reply_asked:
                     self._send_status()

@@ -16,7 +16,7 @@ from fastapi.responses import JSONResponse, RedirectResponse
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.words import sentence
-from threefold.ui.web.undo import view
+from threefold.ui.web.undo import job_view
 from threefold.ui.web.undo.backend import Json, LoginBackend, RecordsBackend, Texts
 
 _MAX_FIELDS: Final = 20
@@ -37,7 +37,7 @@ class PageHost:
     logins: LoginBackend | None = None  # None: the pages ask for no password; the CRM has a role of its own
 
     def page(self, name: str, status: int = 200, **context: object) -> Response:
-        shared = {"base": self.base, "view": view, "job": None, "fields": {}, "read_only": self.read_only}
+        shared = {"base": self.base, "view": job_view, "job": None, "fields": {}, "read_only": self.read_only}
         shared["asks_login"] = self.logins is not None
         return self.render(f"undo/{name}.html", shared | context, status)
 

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from zoneinfo import ZoneInfo
 
 from threefold.cli.records.options import RecordsOptions
-from threefold.cli.records.view import known_change, wrapped
+from threefold.cli.records.records_view import known_change, wrapped
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
 from threefold.cli.shared.output import Output
 from threefold.features.undo.names import parse_moment

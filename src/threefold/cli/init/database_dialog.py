@@ -12,9 +12,10 @@ from typing import Any, Final
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
-from threefold.cli.init.alerts import tried_choices
 from threefold.cli.init.options import InitOptions
-from threefold.cli.init.stores import (
+from threefold.cli.init.prompts import dialogue_of_process, wrapped
+from threefold.cli.init.receiver_check import tried_choices
+from threefold.cli.init.store_report import (
     attack_warnings,
     correction_steps,
     outlook_lines,
@@ -23,7 +24,6 @@ from threefold.cli.init.stores import (
     store_warnings,
     verdict,
 )
-from threefold.cli.init.terminal import dialogue_of_process, wrapped
 from threefold.cli.shared.common import execute
 from threefold.health.checks.survival import survival_of
 from threefold.health.requirements.applications import after_row_text

@@ -4,7 +4,7 @@ import pytest
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication.messages import (
+from threefold.postgres.replication.stream_messages import (
     ArchiveData,
     ArchiveStarted,
     BackupProgress,

@@ -10,7 +10,7 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.cli.init.terminal import wrapped
+from threefold.cli.init.prompts import wrapped
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output

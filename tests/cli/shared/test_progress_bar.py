@@ -9,7 +9,7 @@ import pytest
 from rich.console import Console
 
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.progress import BarProgress
+from threefold.cli.shared.progress_bar import BarProgress
 
 
 def test_an_interrupted_step_is_not_marked_as_done(monkeypatch: pytest.MonkeyPatch) -> None:

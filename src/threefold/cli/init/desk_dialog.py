@@ -13,11 +13,11 @@ from urllib.parse import urlsplit
 from pydantic import ValidationError
 from rich.markup import escape
 
-from threefold.cli.init.alerts import tried_choices
-from threefold.cli.init.database import check_names
+from threefold.cli.init.database_dialog import check_names
 from threefold.cli.init.options import InitOptions
-from threefold.cli.init.stores import require_passed
-from threefold.cli.init.terminal import dialogue_of_process, wrapped
+from threefold.cli.init.prompts import dialogue_of_process, wrapped
+from threefold.cli.init.receiver_check import tried_choices
+from threefold.cli.init.store_report import require_passed
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.features.crm_plugin import required_crm

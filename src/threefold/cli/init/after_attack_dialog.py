@@ -9,8 +9,8 @@ from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 
 from threefold.cli.init.options import InitOptions
-from threefold.cli.init.stores import attack_warnings, require_passed, verdict
-from threefold.cli.init.terminal import dialogue_of_process, wrapped
+from threefold.cli.init.prompts import dialogue_of_process, wrapped
+from threefold.cli.init.store_report import attack_warnings, require_passed, verdict
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.health.checks.survival import survival_of
