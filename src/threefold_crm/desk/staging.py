@@ -4,6 +4,8 @@ An id alone does not identify a person: after a recovery to an earlier moment, a
 customers. So a row continues a contact only if it also has its name, its address or its number.
 """
 
+# ruff: noqa: S608 - statements are built from constants
+
 from __future__ import annotations
 
 import hashlib
@@ -47,7 +49,7 @@ _CUSTOMERS: Final = f"""
     FROM sent LEFT JOIN generations USING (source_hash);
     ALTER TABLE fed_customers ADD PRIMARY KEY (contact_id), ALTER source_hash SET NOT NULL;
     ANALYZE fed_customers (contact_id, source_hash, blocked, erased)
-"""  # noqa: S608 - a constant
+"""
 _WITHOUT_ERASED: Final = """
     WITH erased AS (SELECT * FROM crm.erasures LEFT JOIN crm.desk_customers USING (contact_id))
     DELETE FROM fed_customers

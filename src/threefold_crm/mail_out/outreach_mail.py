@@ -130,7 +130,8 @@ _REFUSAL: Final = f"""
         WHEN EXISTS (SELECT FROM crm.outreach_messages own JOIN crm.outreach_messages later USING (incident_id)
                      WHERE own.id = %(message)s AND later.number > own.number) THEN '{rules.REPLACED}'
         WHEN EXISTS (SELECT FROM of_person m
-                     WHERE outreach_id = %(message)s AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{rules.MERGED}'
+                     WHERE outreach_id = %(message)s AND id IS DISTINCT FROM %(mail)s AND {TOLD})
+            THEN '{rules.MERGED}'
         WHEN EXISTS (SELECT FROM crm.outgoing_mail m
                      WHERE outreach_id = %(message)s AND lower(to_address) = lower(%(address)s)
                        AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{rules.SAME_ADDRESS}'

@@ -166,7 +166,8 @@ _REPLACE_LOST: Final = f"""
     WHERE r.message_id = %(message)s AND r.left_out = '{rules.SAME_ADDRESS}' AND (
         SELECT c.deleted_at IS NULL AND NOT EXISTS (
             SELECT FROM crm.outgoing_mail m WHERE outreach_id = %(message)s AND lower(to_address) = lower(c.email)
-              AND ({outreach_mail.TOLD} OR m.error NOT IN ('{rules.DELETED}', '{rules.MERGED}', '{rules.NO_ADDRESS}')))
+              AND ({outreach_mail.TOLD}
+                   OR m.error NOT IN ('{rules.DELETED}', '{rules.MERGED}', '{rules.NO_ADDRESS}')))
         FROM crm.contacts c WHERE c.id = r.contact_id)
 """
 # With products in the scope, the issue and the product are among these.
