@@ -16,5 +16,5 @@ These rules hold in all packages:
 - Read marks and the leases of outgoing mail commit without waiting for the stores. A disaster can make a case unread
   again.
 - A large request that is accepted while the database is away is stored as pieces, and then an envelope that names them
-  (edge/intake_pieces.py).
+  (edge/intake.py).
 """

@@ -10,14 +10,14 @@ that every type has. A module of handlers ends with ``OPERATIONS``, the list of 
 lists, and passes them to dispatch.py, which routes requests, and to document.py, which generates the OpenAPI document.
 
 A request arrives in dispatch.py, which finds its operation and checks the permission. request_parsing.py validates the
-ids, the query and the JSON body. Then the handler runs: it reads an uploaded file with uploads.py, compares ETags with
-preconditions.py, and builds its response with replies.py. models.py generates the pydantic models of records, shapes.py
-those of pages and bulk requests, and params.py has the shared query parameters.
+ids, the query and the JSON body. Then the handler runs: it reads an uploaded file with request_parsing.py, compares
+ETags with preconditions.py, and builds its response with replies.py. models.py generates the pydantic models of
+records, models.py those of pages and bulk requests, and params.py has the shared query parameters.
 
 The other modules hold the handlers of one subject each:
 
 - bulk.py and batches.py change many records together, merges.py merges duplicates, and erasures.py erases a person.
-- cases.py and case_mail.py work on cases, and attachments.py on the files of records.
+- cases.py and cases.py work on cases, and attachments.py on the files of records.
 - imports.py, exports.py and webhooks.py exchange data with other programs.
 - about.py has the user's identity, the search and the feed of changes.
 - settings.py has the settings of the whole CRM, and intake.py the deferred requests and the read-only mode.

@@ -13,10 +13,9 @@ from uuid import UUID
 from fastapi import Response
 from pydantic import Field as Constraint
 
-from threefold_crm.api import intake, params, preconditions, replies, uploads
-from threefold_crm.api.models import ResponseModel
+from threefold_crm.api import intake, params, preconditions, replies, request_parsing
+from threefold_crm.api.models import Next, Prev, ResponseModel
 from threefold_crm.api.operations import Call, Operation, Raw, SuccessResponse, operation
-from threefold_crm.api.shapes import Next, Prev
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
@@ -24,7 +23,7 @@ from threefold_crm.records import attachments
 from threefold_crm.request_context import Reply, Tx
 
 FILE: Final = Raw(
-    {"application/octet-stream": uploads.AS_BYTES, uploads.FORM: uploads.AS_FORM},
+    {"application/octet-stream": request_parsing.AS_BYTES, request_parsing.FORM: request_parsing.AS_FORM},
     "The file, of at most 25 MiB: either the body itself, or the part `file` of a form.",
 )
 
@@ -120,7 +119,7 @@ def _upload_operation(kind: RecordType) -> Operation:
         writes=True,
     )
     async def upload_file(call: Call) -> Response:
-        sent = await uploads.read(call.request, attachments.MAX_SIZE)
+        sent = await request_parsing.read_upload(call.request, attachments.MAX_SIZE)
         if not sent.data:
             raise Invalid("the file is empty", {"file": "is empty"}, hint="send a file with content")
         name = call.query["name"] or sent.name or "file"

@@ -11,9 +11,8 @@ from pydantic import ConfigDict, Discriminator, RootModel, create_model
 from pydantic import Field as Constraint
 
 from threefold_crm.api import models, params, replies
-from threefold_crm.api.models import CHANGE, Id, RequestModel, ResponseModel
+from threefold_crm.api.models import CHANGE, Id, RequestModel, ResponseModel, Version
 from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
-from threefold_crm.api.shapes import Version
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
 from threefold_crm.records import batches

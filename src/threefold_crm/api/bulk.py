@@ -12,7 +12,7 @@ import psycopg
 from fastapi import Response
 
 from threefold.kernel.errors import BadInput, NotFound
-from threefold_crm.api import models, replies, shapes
+from threefold_crm.api import models, replies
 from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.model import permissions
 from threefold_crm.model.database_errors import translate_error
@@ -101,13 +101,13 @@ def _bulk_operation(kind: RecordType) -> Operation:
         f"/{kind.name}/bulk",
         name=f"bulk{kind.one.capitalize()}",
         summary=f"Create, change and delete many {kind.name}, all or none",
-        about=f"Runs up to {shapes.MAX_BULK_ITEMS} items in one transaction. If an item fails, nothing is "
+        about=f"Runs up to {models.MAX_BULK_ITEMS} items in one transaction. If an item fails, nothing is "
         "changed, and `fields` gives the reason for each failed item (`items.3.email`).",
         tag=kind.name,
         needs=permissions.Permission.BULK,
         kind=kind.name,
-        request_body=Body(shapes.BULK[kind.name]),
-        responses=(SuccessResponse(200, "All changes are saved.", shapes.BulkDone),),
+        request_body=Body(models.BULK[kind.name]),
+        responses=(SuccessResponse(200, "All changes are saved.", models.BulkDone),),
         error_statuses=(412,),
         writes=True,
     )

@@ -2,6 +2,8 @@
 
 None of them needs If-Match. Each describes one action instead of the new state of the record, so concurrent actions do
 not overwrite each other. A status change that the current status does not allow is a conflict (409).
+
+The operations on the e-mail of a case (the addresses of its messages, and its Cc) are for employees only.
 """
 
 from __future__ import annotations
@@ -14,10 +16,11 @@ from fastapi import Response
 from pydantic import ConfigDict, create_model
 from pydantic import Field as Constraint
 
-from threefold_crm.api import case_mail, intake, models, params, replies
+from threefold_crm.api import intake, models, params, replies
 from threefold_crm.api.models import PATTERNS, READ, WHOLE, Id, RequestModel, ResponseModel
 from threefold_crm.api.operations import Body, Call, Operation, Param, SuccessResponse, operation
 from threefold_crm.cases import cases
+from threefold_crm.mail_in import stored
 from threefold_crm.mail_out import copies, overview
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import (
@@ -29,7 +32,14 @@ from threefold_crm.model.record_types import (
     FieldType,
     RecordType,
 )
-from threefold_crm.request_context import Reply, Tx
+from threefold_crm.records import related
+from threefold_crm.records import service as records
+from threefold_crm.request_context import Reply, Row, Tx
+
+_Address = Annotated[
+    str, Constraint(max_length=200, pattern=PATTERNS[FieldType.EMAIL, True], examples=["ada@example.com"])
+]
+Addresses = Annotated[list[_Address], Constraint(max_length=copies.MAX_COPIES)]
 
 STATES: Final = {"queries": QUERY_STATES, "requests": REQUEST_STATES}
 _ABOUT_STATUS: Final = "The new status. With a mail server, one that stops the clocks waits for an unsent e-mail."
@@ -40,6 +50,90 @@ _Text = Annotated[
     str,
     Constraint(min_length=1, max_length=20_000, pattern=PATTERNS[FieldType.LONG, True], examples=["It is on its way."]),
 ]
+
+
+class CcChange(RequestModel):
+    add: Addresses = Constraint(default_factory=list)
+    remove: Addresses = Constraint(default_factory=list)
+
+
+class Recipients(ResponseModel):
+    to: Annotated[str, Constraint(description="The customer's address; empty if there is none.")]
+    cc: Annotated[list[str], Constraint(description="Pass it as `cc` of an answer to reply to all.")]
+    opted_out: Annotated[list[str], Constraint(description="The addresses in `cc` that get no copy.")]
+    suggested: Annotated[list[str], Constraint(description="Addresses of the conversation that are not in `cc`.")]
+
+
+class ReceivedMail(ResponseModel):
+    id: Annotated[UUID, Constraint(description="The interaction; for the first message, the issue.")]
+    sender: str
+    mailer: Annotated[str, Constraint(description="The address in From, if `sender` is taken from Reply-To.")]
+    reply_to: list[str]
+    cc: Annotated[list[str], Constraint(description="The further addresses in To and Cc.")]
+
+
+class SentMail(ResponseModel):
+    interaction_id: UUID
+    to_address: str
+    state: Annotated[str, Constraint(description="waiting, sending, sent, failed or cancelled.")]
+    error: str
+    in_doubt: Annotated[bool, Constraint(description="An attempt ended without an answer of the mail server.")]
+
+
+class CaseMail(Recipients):
+    """The recipients of the next answer, and the e-mails of the newest 200 messages."""
+
+    received: list[ReceivedMail]
+    sent: list[SentMail]
+
+
+def _shown(model: type[ResponseModel], row: Row) -> Row:
+    """Reduce a row to the fields of a response model."""
+    return {name: row[name] for name in model.model_fields}
+
+
+def _mail_operations_of(kind: RecordType) -> list[Operation]:
+    """Return the e-mail operations of one type of case. cases.py lists them with its own."""
+
+    @operation(
+        "GET",
+        f"/{kind.name}/{{id}}/mail",
+        name=f"read{kind.one.capitalize()}Mail",
+        summary=f"Read the recipients and the e-mails of a {kind.one}",
+        tag=kind.name,
+        needs=permissions.Permission.WORK,
+        kind=kind.name,
+        responses=(SuccessResponse(200, "The recipients and the e-mails.", CaseMail),),
+    )
+    async def read_mail(call: Call) -> Response:
+        async with call.ctx.read() as connection:
+            case = await records.get(connection, call.ctx.actor, kind, call.id)
+            ids = [call.id, *(each["id"] for each in await related.conversation(connection, kind, call.id))]
+            received, sent = await stored.details_of(connection, ids), await cases.mail_sent_for(connection, ids)
+            found = await cases.recipients(connection, case)
+        found["received"] = [_shown(ReceivedMail, received[id_]) for id_ in ids if id_ in received]
+        found["sent"] = [_shown(SentMail, each) for id_ in ids for each in sent.get(id_, ())]
+        return replies.response(replies.value(found))
+
+    @operation(
+        "POST",
+        f"/{kind.name}/{{id}}/cc",
+        name=f"change{kind.one.capitalize()}Cc",
+        summary=f"Add or remove addresses in the Cc of a {kind.one}",
+        tag=kind.name,
+        needs=permissions.Permission.WORK,
+        kind=kind.name,
+        request_body=Body(CcChange),
+        responses=(SuccessResponse(200, "The recipients of the next answer.", Recipients),),
+        writes=True,
+    )
+    async def change_cc(call: Call) -> Response:
+        async def work(tx: Tx) -> Reply:
+            return replies.value(await cases.change_cc(tx, kind, call.id, call.body.add, call.body.remove))
+
+        return replies.response(await call.ctx.write(work))
+
+    return [read_mail, change_cc]
 
 
 class CustomersAnswer(RequestModel):
@@ -115,7 +209,7 @@ def _answer_model(kind: RecordType) -> type[RequestModel]:
         "body": (_Text, ...),
         "channel": (Literal[CHANNELS], Constraint(default="mail")),
         "internal": (bool, Constraint(default=False, description="For employees only.")),
-        "cc": (case_mail.Addresses, Constraint(default_factory=list, description=_ABOUT_CC)),
+        "cc": (Addresses, Constraint(default_factory=list, description=_ABOUT_CC)),
         "status": (_states(kind) | None, Constraint(default=None, description=_ABOUT_STATUS)),
     }
     return create_model(f"{kind.one.capitalize()}Answer", __base__=RequestModel, **fields)
@@ -296,7 +390,7 @@ def _merge_operation(kind: RecordType) -> Operation:
 )
 async def _list_queue(call: Call) -> Response:
     async with call.ctx.read() as connection:
-        rows = await cases.queue(connection, call.ctx.actor, **call.query)
+        rows = await cases.list_queue(connection, call.ctx.actor, **call.query)
     return replies.response(replies.value({"items": rows}))
 
 
@@ -309,7 +403,7 @@ def _operations_of(kind: RecordType) -> list[Operation]:
         _watch_operation(kind),
         _merge_operation(kind),
         _rating_operation(kind),
-        *case_mail.operations_of(kind),
+        *_mail_operations_of(kind),
     ]
 
 

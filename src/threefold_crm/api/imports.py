@@ -18,7 +18,7 @@ from pydantic import Json
 from starlette.responses import StreamingResponse
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.api import models, params, replies, uploads
+from threefold_crm.api import models, params, replies, request_parsing
 from threefold_crm.api.models import RequestModel, ResponseModel
 from threefold_crm.api.operations import Body, Call, Operation, Param, Raw, SuccessResponse, operation
 from threefold_crm.api.settings import Zone
@@ -227,8 +227,8 @@ _UPLOAD_PARAMETERS: Final = (
 CSV: Final = Raw(
     {
         "text/csv": {"type": "string", "minLength": 1},
-        "application/octet-stream": uploads.AS_BYTES,
-        uploads.FORM: uploads.AS_FORM,
+        "application/octet-stream": request_parsing.AS_BYTES,
+        request_parsing.FORM: request_parsing.AS_FORM,
     },
     f"The file, of at most {MAX_FILE_BYTES // 2**20} MiB: either the body itself, or the part `file` of a form. "
     "CSV, an Excel workbook (.xlsx) or vCard. Tickets also as JSON, XML, or a ZIP archive of these.",
@@ -296,7 +296,7 @@ def _upload_operation(kind: RecordType) -> Operation:
     )
     async def upload_file(call: Call) -> Response:
         query = call.query
-        async with uploads.spooled(call.request, MAX_FILE_BYTES, also=types) as (name, file):
+        async with request_parsing.spooled_upload(call.request, MAX_FILE_BYTES, also=types) as (name, file):
             delimiter = _DELIMITERS.get(query["delimiter"], "")
             opened = await asyncio.to_thread(file_reading.open_file, file, query["encoding"] or "", delimiter)
 

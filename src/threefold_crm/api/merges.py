@@ -11,9 +11,8 @@ from pydantic import Field as Constraint
 from pydantic import create_model
 
 from threefold_crm.api import models, params, replies
-from threefold_crm.api.models import READ, Id, RequestModel, ResponseModel
+from threefold_crm.api.models import READ, Id, RequestModel, ResponseModel, list_of
 from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
-from threefold_crm.api.shapes import list_of
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import CASES, MERGEABLE, RECORD_TYPES, RecordType
 from threefold_crm.records import merge

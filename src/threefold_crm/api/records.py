@@ -11,7 +11,7 @@ from uuid import UUID
 
 from fastapi import Response
 
-from threefold_crm.api import intake, models, params, preconditions, replies, shapes
+from threefold_crm.api import intake, models, params, preconditions, replies
 from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
@@ -36,7 +36,7 @@ def _list_operation(kind: RecordType) -> Operation:
         own_query=True,
         responses=(
             SuccessResponse(
-                200, f"One page of {kind.name}, with cursors to the next and the previous page.", shapes.PAGE[kind.name]
+                200, f"One page of {kind.name}, with cursors to the next and the previous page.", models.PAGE[kind.name]
             ),
         ),
     )
@@ -213,7 +213,7 @@ def _timeline_operation(kind: RecordType) -> Operation:
         needs=permissions.Permission.HISTORY,
         kind=kind.name,
         params=(params.LIMIT, params.AFTER_VERSION),
-        responses=(SuccessResponse(200, "The changes, with the time and the user of each.", shapes.Timeline),),
+        responses=(SuccessResponse(200, "The changes, with the time and the user of each.", models.Timeline),),
     )
     async def list_changes(call: Call) -> Response:
         limit, after = call.query["limit"], call.query["after"]

@@ -1,18 +1,27 @@
-"""Reads and validates request bodies, query strings and path ids.
+"""Reads and validates requests: their bodies, uploaded files, query strings and path ids.
 
 Every error names the reason and, if possible, the field. Malformed input never causes a status 500.
+
+An uploaded file is the request body itself, or one part of a multipart form. The whole body is read before a
+transaction begins, so that a slow client does not hold a database connection.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import Any, Final
+import asyncio
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import IO, Any, Final
 from urllib.parse import unquote_to_bytes
 from uuid import UUID
 
 from fastapi import Request
 from pydantic import BaseModel, ValidationError
+from starlette.datastructures import FormData, UploadFile
 from starlette.exceptions import HTTPException
+from starlette.formparsers import MultiPartException, MultiPartParser
 from starlette.requests import ClientDisconnect
 
 from threefold.kernel.errors import BadInput, NotFound
@@ -21,6 +30,16 @@ from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Forbidden, Invalid
 
 _MAX_QUERY_BYTES: Final = 16_384  # enough for filters with 200 ids
+
+FORM: Final = "multipart/form-data"
+_FORM_OVERHEAD: Final = 64 * 1024  # additional bytes for the parts of a form around its file
+AS_FORM: Final[dict[str, Any]] = {
+    "type": "object",
+    "required": ["file"],
+    "additionalProperties": False,
+    "properties": {"file": {"type": "string", "format": "binary", "minLength": 1}},
+}
+AS_BYTES: Final[dict[str, Any]] = {"type": "string", "format": "binary", "minLength": 1}
 
 
 async def body(request: Request, max_bytes: int) -> bytes:
@@ -39,7 +58,7 @@ async def body(request: Request, max_bytes: int) -> bytes:
     return bytes(received)
 
 
-def media_type(request: Request) -> str:
+def media_type_of(request: Request) -> str:
     return request.headers.get("content-type", "").partition(";")[0].strip().lower()
 
 
@@ -48,7 +67,7 @@ async def json_body(request: Request, request_body: Body, actor: Actor) -> BaseM
     content = await body(request, request_body.max_bytes)
     if not content and request_body.optional:
         return None
-    if media_type(request) != "application/json":
+    if media_type_of(request) != "application/json":
         raise HTTPException(415, "the Content-Type must be application/json")
     model = (
         request_body.customer_model
@@ -147,3 +166,94 @@ def record_id(text: str) -> UUID:
         except ValueError:
             pass
     raise NotFound("record not found", hint="ids look like 0199a3c2-7d10-7f3a-9c55-2f6f0d8a4b11")
+
+
+@dataclass(frozen=True, slots=True)
+class UploadedFile:
+    """An uploaded file. ``name`` and ``media_type`` are as declared by the client; empty if missing."""
+
+    name: str
+    media_type: str
+    data: bytes
+
+
+async def read_upload(request: Request, max_bytes: int, *, also: tuple[str, ...] = ()) -> UploadedFile:
+    """Read an uploaded file. ``also``: accepted media types of the body, besides application/octet-stream."""
+    media_type = media_type_of(request)
+    if media_type == FORM:
+        return await _read_form(request, await body(request, max_bytes + _FORM_OVERHEAD), max_bytes)
+    if media_type not in ("application/octet-stream", *also):
+        raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")
+    return UploadedFile("", media_type, await body(request, max_bytes))
+
+
+@asynccontextmanager
+async def spooled_upload(
+    request: Request, max_bytes: int, *, also: tuple[str, ...] = ()
+) -> AsyncIterator[tuple[str, IO[bytes]]]:
+    """Read a large upload as `read_upload` does, and yield its declared name and a temporary file without a path."""
+    media_type = media_type_of(request)
+    if media_type not in (FORM, "application/octet-stream", *also):
+        raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")
+    if media_type != FORM:
+        with tempfile.TemporaryFile() as file:
+            async for part in _limited(request, max_bytes, 0):
+                await asyncio.to_thread(file.write, part)
+            yield "", file
+        return
+    form = await _parse_form(request, _limited(request, max_bytes, _FORM_OVERHEAD))
+    try:
+        sent = _file_of(form)
+        if (sent.size or 0) > max_bytes:
+            raise _too_large(max_bytes)
+        yield sent.filename or "", sent.file
+    finally:
+        await form.close()
+
+
+async def _limited(request: Request, max_bytes: int, overhead: int) -> AsyncGenerator[bytes, None]:
+    """Yield the parts of the request's body, and refuse it (413) beyond ``max_bytes`` plus ``overhead``."""
+    declared, left = request.headers.get("content-length", ""), max_bytes + overhead
+    if declared.isascii() and declared.isdigit() and int(declared[:20]) > left:
+        raise _too_large(max_bytes)
+    try:
+        async for part in request.stream():
+            left -= len(part)
+            if left < 0:
+                raise _too_large(max_bytes)
+            yield part
+    except ClientDisconnect:
+        raise BadInput("the body is incomplete: the client closed the connection", hint="send it again") from None
+
+
+def _too_large(max_bytes: int) -> HTTPException:
+    return HTTPException(413, f"the file is larger than {max_bytes // 2**20} MiB")
+
+
+async def _parse_form(request: Request, stream: AsyncGenerator[bytes, None]) -> FormData:
+    try:
+        return await MultiPartParser(request.headers, stream, max_files=1, max_fields=1).parse()
+    except (MultiPartException, KeyError, UnicodeDecodeError) as error:
+        raise BadInput("invalid form", hint=str(getattr(error, "message", "")).lower()) from None
+
+
+def _file_of(form: FormData) -> UploadFile:
+    file = form.get("file")
+    if not isinstance(file, UploadFile):
+        raise Invalid("the form contains no file", {"file": "is required"}, hint="name the part 'file'")
+    return file
+
+
+async def _read_form(request: Request, content: bytes, max_bytes: int) -> UploadedFile:
+    async def stream() -> AsyncGenerator[bytes, None]:
+        yield content
+
+    form = await _parse_form(request, stream())
+    try:
+        file = _file_of(form)
+        data = await file.read()
+    finally:
+        await form.close()
+    if len(data) > max_bytes:
+        raise HTTPException(413, f"the file is larger than {max_bytes} bytes")
+    return UploadedFile(file.filename or "", file.content_type or "", data)

@@ -12,9 +12,8 @@ from pydantic import Field as Constraint
 from pydantic import StringConstraints, WithJsonSchema
 
 from threefold_crm.api import models, params, preconditions, replies
-from threefold_crm.api.models import LINE, KindName, RequestModel, ResponseModel
+from threefold_crm.api.models import LINE, KindName, Next, Prev, RequestModel, ResponseModel
 from threefold_crm.api.operations import Body, Call, Param, SuccessResponse, operation
-from threefold_crm.api.shapes import Next, Prev
 from threefold_crm.exchange import webhooks
 from threefold_crm.exchange.webhook_rules import MAX_URL_LENGTH
 from threefold_crm.model import permissions

@@ -2,11 +2,13 @@
 
 records.py updates the service-level clocks with each change (case_clocks.py). A case belongs to one customer, who can
 read and answer only their own cases. Two cases can be merged only if they belong to the same customer.
+
+Employees also see the recipients of a case's answers and the state of their e-mails, and change its Cc.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 from uuid import UUID
 
@@ -15,6 +17,7 @@ from psycopg import sql
 from threefold_crm.clocks import answer_clocks, case_clocks, case_states
 from threefold_crm.clocks.escalation import escalate_due
 from threefold_crm.clocks.policies import clocks
+from threefold_crm.mail_out import copies, overview, queue, rules
 from threefold_crm.mail_out import queue as mail_queue
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import Actor
@@ -161,7 +164,7 @@ async def rate(tx: Tx, kind: RecordType, id_: UUID, satisfaction: int) -> Row:
     return await records.change(tx, kind, id_, {"satisfaction": satisfaction}, None)
 
 
-async def queue(
+async def list_queue(
     connection: Connection,
     actor: Actor,
     *,
@@ -206,3 +209,36 @@ _QUEUE: Final = """
     LEFT JOIN crm.users u ON u.id = q.assignee_id
     ORDER BY is_waiting, due_at, q.id
 """
+
+
+async def recipients(connection: Connection, case: Row) -> Row:
+    """The customer's address (``to``), the ``cc``, its part that has ``opted_out``, and ``suggested`` addresses."""
+    known = await copies.of_case(connection, case["id"])
+    cc = [address for address, in_cc in known.items() if in_cc]
+    return {
+        "to": (await queue.customer_of(connection, case["contact_id"]))["email"],
+        "cc": cc,
+        "opted_out": [address for address in cc if await copies.has_opted_out(connection, address)],
+        "suggested": [address for address, in_cc in known.items() if not in_cc][: copies.MAX_COPIES],
+    }
+
+
+async def change_cc(tx: Tx, kind: RecordType, id_: UUID, add: Sequence[str], remove: Sequence[str]) -> Row:
+    """Add and remove valid addresses, and return the `recipients`."""
+    permissions.check(tx.actor, permissions.Permission.WORK, kind.name)
+    case = await case_clocks.lock_case(tx, kind, id_)
+    await copies.change(tx, case, add, remove)
+    return await recipients(tx.connection, case)
+
+
+async def mail_sent_for(connection: Connection, interactions: Sequence[UUID]) -> dict[UUID, list[Row]]:
+    """The e-mails of each answer, the customer's first. ``delivery`` is the state in words."""
+    cursor = await connection.execute(
+        "SELECT * FROM crm.outgoing_mail WHERE interaction_id = ANY(%s) ORDER BY purpose, to_address", [[*interactions]]
+    )
+    rows = await cursor.fetchall()
+    server = await overview.server_state(connection) if rows else {}
+    sent: dict[UUID, list[Row]] = {}
+    for row in rows:
+        sent.setdefault(row["interaction_id"], []).append(row | {"delivery": rules.delivery_text(row, server)})
+    return sent

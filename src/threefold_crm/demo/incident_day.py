@@ -1,25 +1,71 @@
-"""The events of `threefold demo --incident`, each with what it measures. incident_demo.py puts them in order."""
+"""`threefold demo --incident`: a working day on which the main site fails, from the drill before it to the review.
+
+`IncidentDay` has the events, each with what it measures, and `play_incident` puts them in order. The evidence is read
+from the CRM's tables directly, so that the demo does not rely on what the CRM reports.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
+import psycopg
+import tomlkit
+
+from threefold.features.plan.plan_wiring import link_of
+from threefold.host.init.create import create_home, random_ports
+from threefold.kernel import local_files
+from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold_crm.demo import incident_evidence as evidence
-from threefold_crm.demo.incident_outcome import IncidentOutcome, Waits
+from threefold.settings.components import open_parts
+from threefold_crm.demo.incident_outcome import IncidentOutcome, OutreachVerdict, Waits, judge_outreach
 from threefold_crm.demo.incident_staff import PlanPages, Staff
-from threefold_crm.demo.mail_server import MailServer
-from threefold_crm.demo.telephone import TelephoneSystem
-from threefold_crm.demo.two_sites import READY_TIMEOUT_S, TwoSites
+from threefold_crm.demo.mail_server import MailServer, mail_server
+from threefold_crm.demo.narrator import Narrator
+from threefold_crm.demo.switch_watch import compare_questions, fail_back, follow_failover, together
+from threefold_crm.demo.telephone import TelephoneSystem, telephone_system
+from threefold_crm.demo.two_sites import (
+    READY_TIMEOUT_S,
+    TwoSites,
+    destroy_site,
+    rebuild_old_site,
+    running_sites,
+    start_sites,
+)
+
+_CONTACTS = "SELECT lower(email), do_not_contact FROM crm.contacts WHERE email <> '' AND deleted_at IS NULL"
+_WAVES = """
+    SELECT lower(m.to_address), r.wave FROM crm.outreach_recipients r JOIN crm.outgoing_mail m ON m.id = r.mail_id"""
+_TIMELINE = "SELECT kind || ': ' || text FROM crm.incident_entries WHERE incident_id = %s ORDER BY at, position"
+_SCRIPT = "SELECT id::text FROM crm.plan_scripts WHERE scenario = %s AND channel = 'mail' ORDER BY id"
 
 _POLL_S: Final = 0.25
 _RING_S: Final = 0.5
 _MEASURED_S: Final = 6.0
 
 T = TypeVar("T")
+
+
+def compare_outreach(conninfo: str, received: Sequence[str]) -> OutreachVerdict:
+    with psycopg.connect(conninfo) as connection:
+        contacts = connection.execute(_CONTACTS).fetchall()
+        waves: dict[str, int] = dict(connection.execute(_WAVES).fetchall())
+    willing = {address for address, opted_out in contacts if not opted_out}
+    return judge_outreach(received, waves, willing, {address for address, opted_out in contacts if opted_out})
+
+
+def timeline_of(conninfo: str, incident: str) -> list[str]:
+    with psycopg.connect(conninfo) as connection:
+        return [line for (line,) in connection.execute(_TIMELINE, [incident])]
+
+
+def mail_script_of(conninfo: str, scenario: str) -> str:
+    """The id of the scenario's e-mail script; empty if it has none."""
+    with psycopg.connect(conninfo) as connection:
+        return next((id_ for (id_,) in connection.execute(_SCRIPT, [scenario])), "")
 
 
 @dataclass(slots=True)
@@ -81,7 +127,7 @@ class IncidentDay:
 
     async def tell_customers(self) -> None:
         conninfo, began = self.demo.writable_conninfo(), self.demo.clock.monotonic()
-        script = await asyncio.to_thread(evidence.mail_script_of, conninfo, "site-lost")
+        script = await asyncio.to_thread(mail_script_of, conninfo, "site-lost")
         await self.staff.start_outreach(self.incident, script)
         self.demo.narrator.doing("sending the plan's approved message, the most urgent customers first")
         await self._until("the messages are not sent", self._outreach_ended)
@@ -97,9 +143,7 @@ class IncidentDay:
         Only the outreach goes to customers' addresses: the demo's answers are given by telephone.
         """
         received = [each.recipient for each in self.mail.received]
-        self.outcome.outreach = await asyncio.to_thread(
-            evidence.compare_outreach, self.demo.writable_conninfo(), received
-        )
+        self.outcome.outreach = await asyncio.to_thread(compare_outreach, self.demo.writable_conninfo(), received)
 
     async def calls_return(self) -> None:
         await self._until("calls have not moved back", self._calls_are_back)
@@ -164,4 +208,110 @@ class IncidentDay:
         return sum(line.startswith("calls:") for line in await self._timeline()) >= 2
 
     async def _timeline(self) -> list[str]:
-        return await asyncio.to_thread(evidence.timeline_of, self.demo.writable_conninfo(), self.incident)
+        return await asyncio.to_thread(timeline_of, self.demo.writable_conninfo(), self.incident)
+
+
+async def play_incident(folder: Path, narrator: Narrator, clock: Clock, *, keep: bool) -> IncidentDay:
+    """Run all acts in ``folder``, which is created. Raises the error of a process or an act."""
+    narrator.doing("creating keys, passwords and three disks")
+    await asyncio.to_thread(create_home, folder, ports=random_ports(), standby="warm", policy="automatic")
+    async with mail_server(clock) as mail, telephone_system(folder / "telephone") as telephone:
+        _complete_settings(folder / local_files.SETTINGS, mail.settings, telephone.settings)
+        async with running_sites(folder, narrator, clock, keep=keep) as demo:
+            day = await _morning(demo, telephone, mail)
+            await _disaster(day)
+            await _second_site(day)
+            await _return(day)
+            await _review(day)
+            return day
+
+
+def _complete_settings(file: Path, *sections: str) -> None:
+    settings = tomlkit.parse(file.read_text())
+    for section, site in (("system", "head-office"), ("crm", "head-office"), ("recovery", "second-site")):
+        settings[section]["site"] = site
+    file.write_text("\n".join([settings.as_string(), *sections]))
+
+
+async def _morning(demo: TwoSites, telephone: TelephoneSystem, mail: MailServer) -> IncidentDay:
+    one, other = demo.sites
+    demo.narrator.act(
+        1,
+        "A working day",
+        f"The database and the contact centre are at {one}. A standby and a copy of the disaster plan are at {other}. "
+        "Customers ask questions and call. Calls and e-mail stay on this machine.",
+    )
+    staff = Staff(demo.customers.url, await start_sites(demo), demo.clock)
+    await demo.stack.start_plan()
+    async with open_parts(demo.stack.home.settings) as parts:
+        link = await link_of(parts)
+    day = IncidentDay(demo, staff, PlanPages(link), telephone, mail)
+    await day.work_as_usual()
+    demo.narrator.act(
+        2,
+        "A drill",
+        "While work goes on, a drill recovers the newest state into an isolated copy, checks it, lets the CRM log in, "
+        "read and write there, and signs its report.",
+    )
+    await day.drill()
+    return day
+
+
+async def _disaster(day: IncidentDay) -> None:
+    demo = day.demo
+    demo.narrator.act(
+        3,
+        "The site fails",
+        f"The PostgreSQL at {demo.sites[0]} is killed (kill -9) and its data deleted, the store S2 is wiped, and the "
+        "contact centre stops answering. The fail-over, the incident and the move of the calls need no command.",
+    )
+    day.telephone.take_main_down()
+    day.destroyed_at = await destroy_site(demo)
+    await together(follow_failover(demo, day.destroyed_at), day.open_the_plan(), day.call_until_answered())
+    switch = demo.outcome.failover
+    day.outcome.seconds |= switch.steps | {
+        "detected": switch.detected,
+        "first_filed": switch.first_filed or switch.steps["serving"],
+    }
+    day.note_waits("during", day.destroyed_at, day.destroyed_at + day.outcome.seconds["first_filed"])
+
+
+async def _second_site(day: IncidentDay) -> None:
+    day.demo.narrator.act(
+        4,
+        "Work goes on at the second site",
+        "A partner's extra seats join the service desk. The customers are told by e-mail, in waves: each one once, and "
+        "none who has opted out.",
+    )
+    await day.work_at_second_site()
+    await day.tell_customers()
+
+
+async def _return(day: IncidentDay) -> None:
+    demo = day.demo
+    demo.narrator.act(
+        5, "The return", f"S2 and {demo.sites[0]} are rebuilt from the stores. The database and the calls move back."
+    )
+    await rebuild_old_site(demo)
+    day.outcome.seconds["rebuild"] = demo.outcome.rebuilt_seconds
+    day.telephone.bring_main_up()
+    await fail_back(demo)
+    await day.calls_return()
+
+
+async def _review(day: IncidentDay) -> None:
+    demo, outcome = day.demo, day.outcome
+    demo.narrator.act(
+        6,
+        "The review",
+        "The CRM shows the times and the damage. Every question that was confirmed to a customer must be in the "
+        "database exactly once.",
+    )
+    await day.review()
+    await compare_questions(demo)
+    await day.compare_mail()
+    looks = demo.customers.record.looks
+    outcome.verdict = demo.outcome.verdict
+    outcome.views, outcome.failed_views = len(looks), sum(not each.shown for each in looks)
+    failed = (f"at {each.at - day.destroyed_at:+.1f} s ({each.why})" for each in looks if not each.shown)
+    outcome.first_failed_view = next(failed, "")

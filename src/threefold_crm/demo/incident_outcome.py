@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Any
 
-from threefold_crm.demo.questions import QuestionsVerdict
+from threefold_crm.demo.customers import QuestionsVerdict
 
 
 @dataclass(frozen=True, slots=True)

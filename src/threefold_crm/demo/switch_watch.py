@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from contextlib import suppress
 from typing import Final
 
@@ -11,9 +12,8 @@ import psycopg
 from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.host.up.stack import PRIMARY
 from threefold.kernel.errors import Unavailable
-from threefold_crm.demo.customers import FILED, TAKEN
-from threefold_crm.demo.questions import judge_questions
-from threefold_crm.demo.together import together
+from threefold.kernel.process.tasks import cancel_and_wait
+from threefold_crm.demo.customers import FILED, TAKEN, judge_questions
 from threefold_crm.demo.two_sites import POLL_S, READY_TIMEOUT_S, SwitchMeasurements, TwoSites
 
 _SWITCH_TIMEOUT_S: Final = 180.0
@@ -25,6 +25,15 @@ _STEP_TEXTS: Final = {
     StepKind.SERVING: "{target} accepts writes",
     StepKind.PROTECTED: "protected again: a new epoch, a new timeline and a new snapshot",
 }
+
+
+async def together(*work: Awaitable[object]) -> None:
+    """Run all at once. The first error cancels the others, and is raised as it is."""
+    tasks = [asyncio.ensure_future(each) for each in work]
+    try:
+        await asyncio.gather(*tasks)
+    finally:
+        await cancel_and_wait(*tasks)
 
 
 async def follow_failover(demo: TwoSites, destroyed_at: float) -> None:

@@ -28,9 +28,8 @@ from threefold.protect.reports.leader_beacon import read_leader
 from threefold.settings.components import Components, journal_of, open_parts
 from threefold.settings.home import Home
 from threefold.storage.server.serve import create_bucket
-from threefold_crm.demo.customers import FILED, Customers
+from threefold_crm.demo.customers import FILED, Customers, QuestionsVerdict
 from threefold_crm.demo.narrator import Narrator, Picture
-from threefold_crm.demo.questions import QuestionsVerdict
 from threefold_crm.edge.device_client import DeviceClient
 
 CUSTOMERS: Final = 6

@@ -2,6 +2,8 @@
 
 What the desk knows of the site is in a file, and not in the database. So a heartbeat or an unchanged feed costs no
 commit and no request to a store. The check `desk` reads that file, and raises the alerts.
+
+The site's silence and its return are written into the open incidents. An exercise gets neither.
 """
 
 from __future__ import annotations
@@ -12,21 +14,35 @@ import secrets
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
-from uuid import UUID
+from uuid import UUID, uuid5
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.output.words import moment
 from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
-from threefold_crm.desk import clearing, feed, outage
+from threefold_crm.desk import clearing, feed
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Forbidden
+from threefold_crm.readiness.incidents import tables
+from threefold_crm.readiness.incidents.timeline import file_entries
 from threefold_crm.records import merge
-from threefold_crm.request_context import Row, Tx
+from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql.database import Database
+
+# The scenarios whose outage ends when the same database is back, and those whose outage ends with a recovery.
+_ENDED_BY_RETURN: Final = frozenset({"site-lost", "database-down", "other"})
+_ENDED_BY_RECOVERY: Final = _ENDED_BY_RETURN | {"data-damaged", "attack"}
+_RELAPSE: Final = timedelta(hours=1)
+_OPEN: Final = """
+    SELECT i.*, began_at = created_at AS began_by_default, EXISTS (
+        SELECT FROM crm.incident_entries e WHERE incident_id = i.id AND e.at = i.restored_at AND data ? 'recovered'
+    ) AS restored_by_desk
+    FROM crm.incidents i WHERE state = 'open' AND duplicate_of IS NULL AND NOT exercise"""
+_LACKS_SILENCE: Final = "NOT EXISTS (SELECT FROM crm.incident_entries WHERE incident_id = i.id AND at = %s)"
 
 _REASON: Final = "feed"  # in the data log
 _POLL_S: Final = 1.0
@@ -34,6 +50,52 @@ _HEARTBEATS_PER_SILENCE: Final = 6
 _MAX_HEARTBEAT_PAUSE_S: Final = 30.0
 _MAX_TEXT: Final = 600
 _READABLE_BY_ALL: Final = 0o644
+
+
+async def is_silence_noted(connection: Connection, noticed_at: datetime) -> bool:
+    """Return whether each open incident has the silence that was noticed at this time."""
+    return not (await connection.execute(f"{_OPEN} AND {_LACKS_SILENCE}", [noticed_at])).rowcount
+
+
+async def note_silence(tx: Tx, since: datetime, noticed_at: datetime) -> None:
+    """Add the silence to each open incident that lacks it, and correct the times that no person has entered."""
+    for incident in await _open_incidents(tx):
+        text = f"The site has been silent since {moment(since.replace(microsecond=0))}."
+        began_at, restored_at = incident["began_at"], incident["restored_at"]
+        if incident["began_by_default"] and since < began_at:
+            began_at = since
+            text += " The outage counts from then."
+        if incident["restored_by_desk"] and since - restored_at < _RELAPSE:
+            restored_at = None
+            text += " Its return did not last, so the outage goes on."
+        if await _file(tx, incident, f"silent {since}", {"at": noticed_at, "kind": "detected", "text": text}):
+            statement = "UPDATE crm.incidents SET began_at = %s, restored_at = %s WHERE id = %s"
+            await tx.connection.execute(statement, [began_at, restored_at, incident["id"]])
+
+
+async def note_return(tx: Tx, since: datetime, host: str, *, is_recovered: bool, was_silent: bool) -> None:
+    """Add to each open incident that the database runs again, after its last heartbeat at ``since``."""
+    for incident in await _open_incidents(tx):
+        text = f"The site reports again from {host}, and its database runs."
+        if is_recovered:
+            text = f"The database was recovered or has failed over. The site reports again from {host}."
+        entry: Row = {"at": tx.now, "kind": "note"}
+        # Without a silence, it may be a cluster's switch to a replica that has the same damage.
+        ending = _ENDED_BY_RECOVERY if is_recovered and was_silent else _ENDED_BY_RETURN
+        if incident["scenario"] in ending and incident["restored_at"] is None:
+            entry["data"] = {"recovered": host}
+            text += " This ends the outage. If the application starts later, correct “Service restored”."
+        await _file(tx, incident, f"back {since}", entry | {"text": text})
+
+
+async def _open_incidents(tx: Tx) -> list[Row]:
+    await tables.lock(tx)
+    return await (await tx.connection.execute(_OPEN)).fetchall()
+
+
+async def _file(tx: Tx, incident: Row, event: str, entry: Row) -> bool:
+    """Add an entry once for each incident and event, and return whether it is new."""
+    return bool(await file_entries(tx, [entry | {"id": uuid5(incident["id"], event), "incident": incident["id"]}]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +143,7 @@ class SiteLink:
             is_recovered = before.history not in {"", heartbeat.history}
             if before.system == sender.system and (before.is_silent or is_recovered):
                 async with self.deps.database.write(SYSTEM) as tx:
-                    await outage.note_return(
+                    await note_return(
                         tx, self.heard_at, heartbeat.host[:200], is_recovered=is_recovered, was_silent=before.is_silent
                     )
             await self._save(
@@ -142,12 +204,12 @@ class SiteLink:
     async def note_silence(self, tx: Tx) -> None:
         """Add a present silence to the open incidents that lack it."""
         if self.state.is_silent:
-            await outage.note_silence(tx, self.heard_at, datetime.fromtimestamp(self.state.noticed_at, UTC))
+            await note_silence(tx, self.heard_at, datetime.fromtimestamp(self.state.noticed_at, UTC))
 
     async def _is_noted(self) -> bool:
         """Ask before writing, because even an empty transaction is a request to the stores."""
         async with self.deps.database.read() as connection:
-            return await outage.is_noted(connection, datetime.fromtimestamp(self.state.noticed_at, UTC))
+            return await is_silence_noted(connection, datetime.fromtimestamp(self.state.noticed_at, UTC))
 
     def _admit(self, sender: SendingSite) -> None:
         """Refuse another system, and a leader that a newer one has replaced."""

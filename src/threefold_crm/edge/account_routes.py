@@ -16,7 +16,7 @@ from starlette.responses import Response
 from webauthn import base64url_to_bytes
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, responses, sessions
+from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, sessions
 from threefold_crm.edge.audit import AuditEntry, add
 from threefold_crm.edge.authentication import Session
 from threefold_crm.edge.components import Edge
@@ -38,7 +38,7 @@ ASession = Annotated[Session, Depends(session_of)]
 
 @router.get("/me")
 async def me(session: ASession) -> Response:
-    return responses.json_response(responses.session_info(session))
+    return request_models.json_response(request_models.session_info(session))
 
 
 @router.post("/signout")
@@ -47,7 +47,7 @@ async def signout(session: ASession, edge: AnEdge) -> Response:
         await sessions.end(tx, user_of(session), session.id)
         await add(tx.connection, AuditEntry("signout", session.actor, "users", session.actor.user))
     await edge.streams.check()
-    response = responses.no_content()
+    response = request_models.no_content()
     response.headers.append("set-cookie", sessions.no_cookie())
     return response
 
@@ -56,7 +56,7 @@ async def signout(session: ASession, edge: AnEdge) -> Response:
 async def my_devices(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         rows = await devices.of_user(connection, user_of(session))
-    return responses.json_response(responses.devices(rows, session.actor.device))
+    return request_models.json_response(request_models.devices_json(rows, session.actor.device))
 
 
 @router.post("/devices/invitation")
@@ -71,7 +71,7 @@ async def invite_my_device(sent: request_models.EmptyRequest, session: ASession,
 async def name_device(device: UUID, sent: request_models.NameRequest, session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         row = await devices.rename(tx, user_of(session), device, sent.name)
-    return responses.json_response(responses.device(row, session.actor.device))
+    return request_models.json_response(request_models.device_json(row, session.actor.device))
 
 
 @router.post("/devices/{device}/revoke")
@@ -79,14 +79,14 @@ async def revoke_device(device: UUID, session: ASession, edge: AnEdge) -> Respon
     async with edge.database.write(session.actor) as tx:
         row = await devices.revoke(tx, user_of(session), device)
     await edge.streams.check()
-    return responses.json_response(responses.device(row, session.actor.device))
+    return request_models.json_response(request_models.device_json(row, session.actor.device))
 
 
 @router.get("/sessions")
 async def my_sessions(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         rows = await sessions.of_user(connection, user_of(session))
-    return responses.json_response({"sessions": [{**row, "this": row["id"] == session.id} for row in rows]})
+    return request_models.json_response({"sessions": [{**row, "this": row["id"] == session.id} for row in rows]})
 
 
 @router.post("/sessions/{ended}/end")
@@ -95,14 +95,14 @@ async def end_session(ended: UUID, session: ASession, edge: AnEdge) -> Response:
         await sessions.end(tx, user_of(session), ended)
         await add(tx.connection, AuditEntry("signout", session.actor, "users", session.actor.user))
     await edge.streams.check()
-    return responses.no_content()
+    return request_models.no_content()
 
 
 @router.get("/passkeys")
 async def my_passkeys(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         rows = await passkeys.of_user(connection, user_of(session))
-    return responses.json_response({"passkeys": [_passkey(row) for row in rows]})
+    return request_models.json_response({"passkeys": [_passkey(row) for row in rows]})
 
 
 @router.post("/passkeys/options")
@@ -112,7 +112,7 @@ async def passkey_options(
     del sent
     key = await _thumbprint(request, session, edge)
     options = await edge.passkeys.creation_options(user_of(session), session.actor.name, session.email, key)
-    return responses.json_response(options)
+    return request_models.json_response(options)
 
 
 @router.post("/passkeys")
@@ -123,7 +123,7 @@ async def add_passkey(sent: request_models.NewPasskey, request: Request, session
         await passkeys.keep(tx, user, made, sent.name)
         await _note(tx, "passkey-added", sent.name)
         rows = await passkeys.of_user(tx.connection, user)
-    return responses.json_response(next(_passkey(row) for row in rows if row["id"] == made.id), 201)
+    return request_models.json_response(next(_passkey(row) for row in rows if row["id"] == made.id), 201)
 
 
 @router.post("/passkeys/{passkey}/remove")
@@ -135,14 +135,14 @@ async def remove_passkey(passkey: str, session: ASession, edge: AnEdge) -> Respo
     async with edge.database.write(session.actor) as tx:
         await passkeys.remove(tx, user_of(session), known)
         await _note(tx, "passkey-removed", "")
-    return responses.no_content()
+    return request_models.no_content()
 
 
 @router.get("/password")
 async def my_password(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         row = await passwords.of_user(connection, user_of(session))
-    return responses.json_response({"set": row is not None, "changed_at": row["changed_at"] if row else None})
+    return request_models.json_response({"set": row is not None, "changed_at": row["changed_at"] if row else None})
 
 
 @router.post("/password")
@@ -162,7 +162,7 @@ async def change_password(sent: request_models.NewPassword, session: ASession, e
         await sessions.end_all(tx, user, but=session.id)
         await _note(tx, "password-changed", "")
     await edge.streams.check()
-    return responses.no_content()
+    return request_models.no_content()
 
 
 def user_of(session: Session) -> UUID:
@@ -173,7 +173,7 @@ def user_of(session: Session) -> UUID:
 
 def invited_answer(edge: Edge, invited: invitations.IssuedInvitation) -> Response:
     fields = {"id": invited.id, "url": link(edge, invited.token), "expires_at": invited.expires_at}
-    return responses.json_response({**fields, "user": responses.person(invited.person)}, 201)
+    return request_models.json_response({**fields, "user": request_models.person_json(invited.person)}, 201)
 
 
 async def invitation_link(edge: Edge, tx: Tx, user: UUID) -> str:

@@ -26,10 +26,9 @@ from threefold_crm.edge.background import BackgroundTask, running_tasks
 from threefold_crm.edge.components import Edge, Rates
 from threefold_crm.edge.gate import LOST, EdgeMiddleware
 from threefold_crm.edge.headers import origin_of
-from threefold_crm.edge.intake import Deferred
-from threefold_crm.edge.intake_pieces import IntakeStores
+from threefold_crm.edge.intake import Deferred, IntakeStores
 from threefold_crm.edge.problems import problem_of
-from threefold_crm.edge.responses import json_response
+from threefold_crm.edge.request_models import json_response
 from threefold_crm.edge.sessions import Lifetimes
 from threefold_crm.edge.site_status import ReadOnlyMode, SiteInfo
 from threefold_crm.model.errors import ConnectionLost

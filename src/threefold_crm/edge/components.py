@@ -19,15 +19,14 @@ from threefold_crm.edge import background, dpop, headers, idempotency, read_only
 from threefold_crm.edge.audit import AuditBuffer
 from threefold_crm.edge.authentication import Authenticator
 from threefold_crm.edge.commit_probe import CommitProbe
-from threefold_crm.edge.connection_limit import ConnectionLimit
 from threefold_crm.edge.errors import BadProof
 from threefold_crm.edge.filing import DeferredRequestFiler
 from threefold_crm.edge.headers import Origin
-from threefold_crm.edge.intake import DeferredRequests
-from threefold_crm.edge.intake_pieces import IntakeStores
+from threefold_crm.edge.intake import DeferredRequests, IntakeStores
 from threefold_crm.edge.limits import Buckets, Rate
 from threefold_crm.edge.passkeys import Passkeys
 from threefold_crm.edge.problems import Problem
+from threefold_crm.edge.request_context import ConnectionLimit
 from threefold_crm.edge.running_requests import RunningRequests
 from threefold_crm.edge.sessions import Lifetimes
 from threefold_crm.edge.site_status import SELECT_STATE, SiteInfo, SiteStatus

@@ -7,8 +7,10 @@ case, a telephone call, a note, or a file.
 The name of an intake is derived from its author and its Idempotency-Key, or without a key from its proof, which is used
 once. So a repeated request finds the same intake, on any edge process and after a restart.
 
-An envelope contains its body, or names the pieces of a larger one (intake_pieces.py). Version 1 is for the requests
+An envelope contains its body, or names the pieces of a larger one (intake.py). Version 1 is for the requests
 that every build can file. An earlier build leaves an envelope of version 2 on the stores.
+
+`content_of` reads the text and the files in the body, for the request's title and for keeping a rejected one.
 """
 
 from __future__ import annotations
@@ -17,16 +19,27 @@ import json
 import re
 from base64 import b64decode, b64encode
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass, replace
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime, timedelta
 from hashlib import sha256
 from typing import Any, Final
+from urllib.parse import parse_qsl, urlencode
 from uuid import UUID
 
+from python_multipart.multipart import MultipartParser, parse_options_header
+
 from threefold.kernel.errors import Damaged
-from threefold_crm.edge.sent_content import BYTES, FORM, JSON, MULTIPART, bare_type, content_of
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.file_names import safe_name, safe_type
 from threefold_crm.model.record_types import LINKABLE
+
+JSON: Final = "application/json"
+FORM: Final = "application/x-www-form-urlencoded"
+MULTIPART: Final = "multipart/form-data"
+BYTES: Final = "application/octet-stream"
+_MAX_FIELDS: Final = 200
+_MAX_TITLE: Final = 80
 
 MAX_BYTES: Final = 128 * 1024  # of one intake without files; six times the longest text of a case
 MAX_BYTES_WITH_FILES: Final = 64 * 2**20
@@ -60,6 +73,99 @@ _PATHS: Final = (
 )
 _UPLOAD_PATH: Final = re.compile(rf"/api/v1/(?:{'|'.join(LINKABLE)})/{_ID}/attachments(?:\?.*)?")
 _TICK: Final = timedelta(microseconds=1)
+
+
+@dataclass(frozen=True, slots=True)
+class SentFile:
+    """A file in the body of a deferred request.
+
+    ``pieces`` are views of the request's body, so that the file is not copied until its content is needed.
+    """
+
+    name: str
+    media_type: str
+    pieces: list[memoryview]
+
+    @property
+    def size(self) -> int:
+        return sum(map(len, self.pieces))
+
+
+@dataclass(frozen=True, slots=True)
+class SentContent:
+    """The body of a deferred request, separated into its text and its files.
+
+    ``text`` is the body without its files, in the format ``media_type``.
+    """
+
+    media_type: str
+    text: str
+    files: list[SentFile] = field(default_factory=list)
+
+    @property
+    def title(self) -> str:
+        """The subject, the beginning of the text, or the names of the files."""
+        title = ""
+        with suppress(ValueError, AttributeError, RecursionError):
+            is_json = bare_type(self.media_type) == JSON
+            record: Any = json.loads(self.text) if is_json else dict(parse_qsl(self.text, max_num_fields=_MAX_FIELDS))
+            title = " ".join(str(record.get("subject") or record.get("body") or "").split())
+        title = title or ", ".join(file.name for file in self.files)
+        return title if len(title) <= _MAX_TITLE else title[: _MAX_TITLE - 1] + "…"
+
+
+def bare_type(media_type: str) -> str:
+    """The media type without parameters."""
+    return media_type.partition(";")[0].strip().lower()
+
+
+def content_of(target: str, media_type: str, body: bytes) -> SentContent:
+    """Separate the text from the files. Of an invalid form, the parts before the error are returned."""
+    given_name = dict(parse_qsl(target.partition("?")[2])).get("name", "")
+    if bare_type(media_type) == BYTES:
+        return SentContent(FORM, "", [SentFile(safe_name(given_name), BYTES, [memoryview(body)])])
+    if bare_type(media_type) != MULTIPART:
+        return SentContent(media_type, body.decode(errors="replace").replace("\0", ""))
+    fields, files = [], []
+    for part in _parts(media_type, body):
+        options = parse_options_header(part.headers.get("content-disposition", ""))[1]
+        if b"filename" not in options:
+            fields.append((_text(options.get(b"name", b"")), _text(b"".join(part.pieces))))
+        elif part.pieces:
+            name = safe_name(given_name or _text(options[b"filename"]))
+            files.append(SentFile(name, safe_type(part.headers.get("content-type", "")), part.pieces))
+    return SentContent(FORM, urlencode(fields), files)
+
+
+def _text(raw: bytes) -> str:
+    return raw.decode(errors="replace")
+
+
+@dataclass(slots=True)
+class _Part:
+    headers: dict[str, str] = field(default_factory=dict)
+    pieces: list[memoryview] = field(default_factory=list)
+
+
+def _parts(media_type: str, body: bytes) -> list[_Part]:
+    parts: list[_Part] = []
+    name, value = bytearray(), bytearray()
+
+    def end_header() -> None:
+        parts[-1].headers[name.decode("latin-1").lower()] = value.decode("latin-1")
+        name.clear()
+        value.clear()
+
+    callbacks: Any = {
+        "on_part_begin": lambda: parts.append(_Part()),
+        "on_header_field": lambda data, start, end: name.extend(data[start:end]),
+        "on_header_value": lambda data, start, end: value.extend(data[start:end]),
+        "on_header_end": end_header,
+        "on_part_data": lambda data, start, end: parts[-1].pieces.append(memoryview(data)[start:end]),
+    }
+    with suppress(ValueError, KeyError):
+        MultipartParser(parse_options_header(media_type)[1][b"boundary"], callbacks).write(body)
+    return parts
 
 
 def deferrable(method: str, target: str, media_type: str) -> bool:

@@ -32,11 +32,10 @@ from starlette.types import ASGIApp, Message
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
-from threefold_crm.edge import deferrable, idempotency, intake_pieces, rejected_intakes
+from threefold_crm.edge import deferrable, idempotency, intake, rejected_intakes
 from threefold_crm.edge.audit import AuditBuffer, AuditEntry
 from threefold_crm.edge.deferrable import Envelope
-from threefold_crm.edge.intake import DeferredRequests
-from threefold_crm.edge.intake_pieces import IntakeStores
+from threefold_crm.edge.intake import DeferredRequests, IntakeStores
 from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict
 from threefold_crm.request_context import Connection, Reply, Tx, Work
@@ -175,7 +174,7 @@ class DeferredRequestFiler:
         """The envelope with its body, which is empty if all stores have lost it. Raises Unavailable."""
         async with self._large_body if envelope.pieces else contextlib.nullcontext():
             try:
-                body = await intake_pieces.load(stores, envelope)
+                body = await intake.load_body(stores, envelope)
             except Damaged:
                 body = b""
             yield replace(envelope, body=body)

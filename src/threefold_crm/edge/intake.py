@@ -10,16 +10,27 @@ total. They are counted in memory: the requests that this process accepted, and 
 listing. So a flood of requests causes no further load on the stores.
 
 The author and all employees can see an intake. For anyone else it does not exist.
+
+The body of a large intake is stored in pieces next to its envelope. Each piece is small enough for the time limit of
+one request to a store. All pieces are on two stores before the envelope is written, so an intake that can be listed is
+complete. Listings read only envelopes.
+
+A piece is named ``INTAKE.ATTEMPT.NUMBER``. Each attempt to store a request writes its own pieces. So the pieces of an
+interrupted attempt can be removed without any risk for a repetition of the request.
+
+A body above 128 KiB is stored in pieces of 1 MiB, and a server files one such request at a time. The pieces of an
+interrupted upload are removed after an hour, if all three stores answer.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final
+from hashlib import sha256
+from typing import Any, Final, Protocol
 from uuid import UUID
 
 import psycopg
@@ -27,21 +38,105 @@ from psycopg import sql
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold_crm.edge import deferrable, idempotency, intake_pieces, rejected_intakes
-from threefold_crm.edge.deferrable import Envelope
+from threefold_crm.edge import deferrable, idempotency, rejected_intakes
+from threefold_crm.edge.deferrable import PIECE_BYTES, Envelope
 from threefold_crm.edge.errors import TooLarge, TooMany
-from threefold_crm.edge.intake_pieces import AbandonedPieces, IntakeStores
 from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Invalid, NotSaved
 from threefold_crm.model.uuid7 import uuid7
 from threefold_crm.request_context import Connection, Row, Tx, Work
 from threefold_crm.sql.database import Database
 
+ABANDONED_AFTER_S: Final = 3600.0  # far longer than any attempt takes
+_MAX_REMOVED: Final = 200  # pieces after one listing
+
 WAITING: Final = "waiting"
 MESSAGE: Final = "Received: it will be filed as soon as the system is back."
 _LOCKS: Final = re.compile(r"\s+FOR (?:NO KEY UPDATE|KEY SHARE|UPDATE|SHARE)(?: SKIP LOCKED| NOWAIT)?", re.IGNORECASE)
 _COLUMNS: Final = "id, user_id, state, title, link, taken_at, applied_at, problem, sent, handled_at"
 _RETRY_AFTER_S: Final = 10
+
+
+class IntakeStores(Protocol):
+    """The interface to the three stores (threefold.storage.quorum.intake)."""
+
+    async def put(self, name: str, body: bytes, same: Callable[[bytes], bool]) -> bytes:
+        """Store ``body`` and return what two of three stores hold under that name. Raises Unavailable."""
+        ...
+
+    async def names(self) -> set[str]:
+        """The names of all stored objects. Raises Unavailable if fewer than two stores answer."""
+        ...
+
+    async def read(self, name: str) -> list[bytes]: ...
+
+    async def read_first(self, name: str) -> bytes | None:
+        """The first valid copy; None if no store has one. Raises Unavailable if that is unknown."""
+        ...
+
+    async def remove(self, *names: str) -> None: ...
+
+
+async def store_pieces(stores: IntakeStores, envelope: Envelope) -> None:
+    """Store the pieces of an envelope's body, if it has any. Raises Unavailable."""
+    names = envelope.piece_names
+    for number, name in enumerate(names):
+        piece = envelope.body[number * PIECE_BYTES : (number + 1) * PIECE_BYTES]
+        try:
+            await stores.put(name, piece, piece.__eq__)
+        except Unavailable:
+            await stores.remove(*names[: number + 1])
+            raise
+
+
+async def load_body(stores: IntakeStores, envelope: Envelope) -> bytes:
+    """The body of an envelope. Raises Unavailable, and Damaged if all stores have lost a piece."""
+    if not envelope.pieces:
+        return envelope.body
+    pieces = []
+    for name in envelope.piece_names:
+        piece = await stores.read_first(name)
+        if piece is None:
+            raise Damaged("a piece of the intake is on no store")
+        pieces.append(piece)
+    body = b"".join(pieces)
+    if sha256(body).digest() != envelope.digest:
+        raise Damaged("the pieces of the intake do not match its digest")
+    return body
+
+
+class AbandonedPieces:
+    """Removes pieces that have had no envelope for a long time: a process died while it wrote or removed them.
+
+    A listing only names candidates. The envelope may be on a store that did not answer, and may later be the copy that
+    is filed. So pieces are removed only when every store has answered that it has no envelope.
+    """
+
+    def __init__(self) -> None:
+        self._since: dict[str, float] = {}
+
+    async def remove(self, stores: IntakeStores, listed: set[str], waiting: Iterable[str], now: float) -> None:
+        """Remove the pieces of at most one intake.
+
+        ``listed``: the names in the newest listing. ``waiting``: the intakes that are known to wait.
+        """
+        envelopes = listed.union(waiting)
+        self._since = {name: self._since.get(name, now) for name in listed if _intake_of(name) not in envelopes}
+        due = [name for name, since in self._since.items() if now - since > ABANDONED_AFTER_S]
+        if not due:
+            return
+        intake = _intake_of(due[0])
+        try:
+            envelope = await stores.read_first(intake)
+        except Unavailable:
+            self._since.clear()  # wait anew, so that a silent store does not delay each round of filing
+            return
+        if envelope is None:
+            await stores.remove(*[name for name in due if _intake_of(name) == intake][:_MAX_REMOVED])
+
+
+def _intake_of(name: str) -> str:
+    return name.partition(".")[0]
 
 
 class Deferred(Exception):
@@ -94,7 +189,7 @@ class DeferredRequests:
         self._in_progress[mine.id] = mine.without_body()
         try:
             await self._dry_run(request, mine, work)
-            await intake_pieces.store(stores, mine)
+            await store_pieces(stores, mine)
             stands = Envelope.decode(await stores.put(str(mine.id), mine.encode(), mine.same))
         except Unavailable as error:
             raise self._unknown_outcome(request, error) from error

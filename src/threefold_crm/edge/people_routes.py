@@ -11,7 +11,7 @@ from pydantic import AwareDatetime
 from starlette.responses import Response
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge import audit, devices, invitations, request_models, responses
+from threefold_crm.edge import audit, devices, invitations, request_models
 from threefold_crm.edge.account_routes import ASession, invited_answer
 from threefold_crm.edge.authentication import Session
 from threefold_crm.edge.signin_routes import AnEdge
@@ -48,7 +48,7 @@ async def list_invitations(session: ASession, edge: AnEdge) -> Response:
     _require_employee(session)
     async with edge.database.read() as connection:
         rows = await invitations.listing(connection, session.actor)
-    return responses.json_response({"invitations": [_invitation(row) for row in rows]})
+    return request_models.json_response({"invitations": [_invitation(row) for row in rows]})
 
 
 @router.post("/invitations/{invitation}/withdraw")
@@ -56,7 +56,7 @@ async def withdraw_invitation(invitation: UUID, session: ASession, edge: AnEdge)
     _require_employee(session)
     async with edge.database.write(session.actor) as tx:
         row = await invitations.withdraw(tx, invitation)
-    return responses.json_response(_invitation(row))
+    return request_models.json_response(_invitation(row))
 
 
 @router.get("/people")
@@ -71,7 +71,7 @@ async def list_people(session: ASession, edge: AnEdge) -> Response:
                ORDER BY u.role = 'customer', u.role, u.full_name, u.id LIMIT 1000"""
         )
         rows = await cursor.fetchall()
-    return responses.json_response({"people": rows})
+    return request_models.json_response({"people": rows})
 
 
 @router.get("/people/{user}/devices")
@@ -79,7 +79,7 @@ async def devices_of(user: UUID, session: ASession, edge: AnEdge) -> Response:
     _require_administrator(session)
     async with edge.database.read() as connection:
         rows = await devices.of_user(connection, user)
-    return responses.json_response(responses.devices(rows, session.actor.device))
+    return request_models.json_response(request_models.devices_json(rows, session.actor.device))
 
 
 @router.post("/people/{user}/devices/{device}/revoke")
@@ -88,7 +88,7 @@ async def revoke_device_of(user: UUID, device: UUID, session: ASession, edge: An
     async with edge.database.write(session.actor) as tx:
         row = await devices.revoke(tx, user, device)
     await edge.streams.check()
-    return responses.json_response(responses.device(row, session.actor.device))
+    return request_models.json_response(request_models.device_json(row, session.actor.device))
 
 
 @router.post("/people/{user}/revoke")
@@ -101,7 +101,7 @@ async def revoke_person(user: UUID, session: ASession, edge: AnEdge) -> Response
             raise NotFound("user not found")
         revoked, ended = await devices.revoke_all(tx, user)
     await edge.streams.check()
-    return responses.json_response({"devices": revoked, "sessions": ended})
+    return request_models.json_response({"devices": revoked, "sessions": ended})
 
 
 @router.get("/audit")
@@ -121,7 +121,7 @@ async def read_audit(  # noqa: PLR0913, PLR0917 - the route's query parameters
     async with edge.database.read() as connection:
         rows = await audit.entries(connection, before=after, user=user, what=what, record=record, **when, limit=limit)
     following = rows[-1]["id"] if len(rows) == limit else None
-    return responses.json_response({"entries": rows, "next": following})
+    return request_models.json_response({"entries": rows, "next": following})
 
 
 def _require_employee(session: Session) -> None:
@@ -136,5 +136,5 @@ def _require_administrator(session: Session) -> None:
 
 
 def _invitation(row: Row) -> dict[str, object]:
-    fields = responses.pick(row, "id", "user_id", "email", "role", "made_by", "made_at", "expires_at", "state")
+    fields = request_models.pick(row, "id", "user_id", "email", "role", "made_by", "made_at", "expires_at", "state")
     return {**fields, "name": row["full_name"]}

@@ -8,8 +8,7 @@ from uuid import UUID, uuid5
 from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge.deferrable import Envelope
-from threefold_crm.edge.sent_content import content_of
+from threefold_crm.edge.deferrable import Envelope, content_of
 from threefold_crm.model.actor import Actor
 from threefold_crm.request_context import Connection, Row, Tx
 

@@ -19,9 +19,8 @@ import psycopg
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.authentication import STILL_VALID, Session
 from threefold_crm.edge.errors import TooMany
-from threefold_crm.edge.proof_ledger import STILL_VALID
 from threefold_crm.sql.database import Database
 
 _CHECK_INTERVAL_SECONDS: Final = 0.5

@@ -13,7 +13,7 @@ from fastapi import APIRouter, Depends, Request
 from starlette.responses import Response
 
 from threefold.kernel.errors import Unavailable
-from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, responses, sessions
+from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, sessions
 from threefold_crm.edge.audit import AuditEntry, add
 from threefold_crm.edge.authentication import Session
 from threefold_crm.edge.components import Edge
@@ -41,7 +41,7 @@ AnEdge = Annotated[Edge, Depends(edge_of)]
 async def availability(edge: AnEdge) -> Response:
     """Tell a page why nothing can be saved. Signing in works unless ``outage`` is set, also in read-only mode."""
     outage = await edge.probe.outage(patience_s=_NOTICE_PATIENCE_S, reuse_s=_NOTICE_REUSE_S)
-    return responses.json_response(
+    return request_models.json_response(
         {"outage": outage and outage.name.lower(), "detail": outage and outage.value, "read_only": edge.mode.on}
     )
 
@@ -57,8 +57,8 @@ async def look_at_invitation(sent: request_models.TokenRequest, edge: AnEdge) ->
     async with edge.database.read() as connection:
         row = await invitations.find_open(connection, sent.token)
         methods = await _methods(connection, row["user_id"])
-    fields = responses.pick(row, "email", "role", "expires_at")
-    return responses.json_response({"name": row["full_name"], **fields, "methods": methods, "title": edge.title})
+    fields = request_models.pick(row, "email", "role", "expires_at")
+    return request_models.json_response({"name": row["full_name"], **fields, "methods": methods, "title": edge.title})
 
 
 @router.post("/enrol/options")
@@ -67,7 +67,7 @@ async def enrol_options(request: Request, sent: request_models.TokenRequest, edg
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         row = await invitations.find_open(connection, sent.token)
-    return responses.json_response(
+    return request_models.json_response(
         await edge.passkeys.creation_options(row["user_id"], row["full_name"], row["email"], proof.thumbprint)
     )
 
@@ -114,7 +114,7 @@ async def signin_options(request: Request, sent: request_models.EmptyRequest, ed
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         await devices.of_key(connection, proof.thumbprint)
-    return responses.json_response(await edge.passkeys.request_options(proof.thumbprint))
+    return request_models.json_response(await edge.passkeys.request_options(proof.thumbprint))
 
 
 @router.post("/signin")
@@ -159,8 +159,8 @@ async def signin(request: Request, sent: request_models.Signin, edge: AnEdge) ->
 def _signed_in(edge: Edge, session: Session, opened: sessions.Opened, status: int) -> Response:
     """The response with the session's token: for a browser in an HttpOnly cookie, for an API client in the body."""
     if session.bearer:
-        return responses.json_response({**responses.session_info(session), "token": opened.token}, status)
-    response = responses.json_response(responses.session_info(session), status)
+        return request_models.json_response({**request_models.session_info(session), "token": opened.token}, status)
+    response = request_models.json_response(request_models.session_info(session), status)
     response.headers.append("set-cookie", sessions.cookie(opened.token, edge.lifetimes.whole))
     return response
 

@@ -4,11 +4,18 @@ The records and the times of their changes remain, but without the person's data
 from the contents of the data log (the hashes stay, so the log can still be verified), from the undo data of merges and
 bulk changes, from files and e-mails, and from saved views that mention the person. The erasure ledger is written before
 the database commits (erasure_ledger.py). After a recovery, `replay` runs the erasures of the ledger again.
-other_records.py handles the records of others that name the person, and mail_sources.py their stored e-mails.
+other_records.py handles the records of others that name the person, and erasure.py their stored e-mails.
+
+The person is also removed from the stored sources of other people's e-mail. A source is encoded, so a name cannot be
+replaced in it. The source of a filed message is deleted; its text and files stay. A message that is set aside has no
+other copy, so it only loses the person in its headers. An employee's forward that is set aside is erased only if the
+person is the sole author of its messages; otherwise the erasure lists it.
 """
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -17,8 +24,9 @@ from uuid import UUID
 from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.erasing import mail_sources, other_records
+from threefold_crm.erasing import other_records
 from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
+from threefold_crm.mail_in import forwards, mime, parser, stored
 from threefold_crm.mail_out import rules
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import SYSTEM
@@ -29,6 +37,37 @@ from threefold_crm.sql.database import Database
 NAME: Final = "Erased person"
 CLEARED_NAME: Final = "Removed by the feed"  # of an emergency desk (desk/clearing.py)
 TEXT: Final = other_records.TEXT
+
+_ERASED: Final = b"erased@invalid.example"
+# The source of a forward also has the text of the employee's note.
+_DELETE: Final = """
+    UPDATE crm.incoming_mail SET raw = NULL, addresses = '{}', html_digest = NULL
+    WHERE outcome IN ('issue', 'answer', 'note') AND raw IS NOT NULL AND (
+        addresses && %(addresses)s::text[] OR id = ANY(%(naming)s)
+        OR coalesce(interaction_id, record_id) = ANY(%(naming)s)
+        OR forwarded_by <> '' AND record_id IN (SELECT query_id FROM crm.interactions WHERE id = ANY(%(naming)s)))
+"""
+_STAFF: Final = "SELECT lower(email) AS email FROM crm.users WHERE role <> 'customer'"
+_FORWARDS: Final = """
+    SELECT id FROM crm.incoming_mail
+    WHERE category = 'employee' AND outcome IN ('set aside', 'dismissed') AND raw IS NOT NULL AND EXISTS (
+        SELECT FROM unnest(%s::text[]) word WHERE word LIKE '%%@%%' AND (
+            word = sender OR word = ANY(addresses) OR position(word IN lower(preview)) > 0
+            OR addresses = '{}' AND position(convert_to('<' || word || '>', 'UTF8') IN raw) > 0))
+"""
+_ADD_ADDRESSES: Final = (
+    "UPDATE crm.incoming_mail SET addresses = ARRAY(SELECT DISTINCT unnest(addresses || %s::text[])) WHERE id = %s"
+)
+_SET_ASIDE: Final = """
+    SELECT id FROM crm.incoming_mail
+    WHERE outcome IN ('set aside', 'dismissed') AND raw IS NOT NULL AND (cc || reply_to || mailer) && %s::text[]
+"""
+_REPLACE: Final = """
+    UPDATE crm.incoming_mail SET raw = %(raw)b,
+        list_name = CASE WHEN list_name <> ALL(%(words)s) THEN list_name ELSE '' END,
+        addresses = ARRAY(SELECT a FROM unnest(addresses) a WHERE a <> ALL(%(words)s) OR strpos(lower(preview), a) > 0)
+    WHERE id = %(id)s
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,7 +162,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     everything = [*about["records"], *users, *others]
     await _erase_history(tx, everything)
     await _erase_history(tx, naming := await other_records.replace(tx, search))
-    await mail_sources.erase(tx, words, naming)
+    await _erase_sources(tx, words, naming)
     erased = ErasureResult(tuple(persons), tuple(users), tuple(everything), tuple(words), messages, tuple(naming))
     for hook in hooks:
         await hook(tx, erased)
@@ -142,9 +181,9 @@ async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
     await tx.connection.execute(_OUTGOING_MAIL, about)
     await tx.connection.execute(_MAIL_THREADS, about)
     await tx.connection.execute(_LISTS, about)
-    forwards = await mail_sources.waiting_forwards(tx, about["words"])
-    await mail_sources.erase_recipient(tx, about["words"])
-    about = {**about, "forwards": await mail_sources.only_of_person(tx, forwards, about["words"])}
+    forwards = await waiting_forwards(tx, about["words"])
+    await erase_recipient(tx, about["words"])
+    about = {**about, "forwards": await only_of_person(tx, forwards, about["words"])}
     await tx.connection.execute(_CC, about)
     cursor = await tx.connection.execute(_INCOMING_MAIL, about)
     return tuple(bytes(row["fingerprint"]) for row in await cursor.fetchall())
@@ -262,7 +301,7 @@ _CC: Final = """
 """
 _LISTS: Final = "DELETE FROM crm.accepted_lists WHERE name = ANY(%(words)s)"
 # The row stays, because its fingerprint prevents that the message is filed again. An employee's message that was set
-# aside can be the only copy of another customer's message, so mail_sources.py decides on it.
+# aside can be the only copy of another customer's message, so erasure.py decides on it.
 _INCOMING_MAIL: Final = """
     UPDATE crm.incoming_mail SET outcome = 'erased', category = '', reason = '', sender = '', sender_name = '',
         subject = '', preview = '', quoted = '', warning = '', raw = NULL, mailer = '', reply_to = NULL, cc = '{}',
@@ -297,3 +336,49 @@ _BATCHES: Final = """
     UPDATE crm.batches SET items = NULL, changes = '{}' WHERE items IS NOT NULL AND EXISTS (
         SELECT FROM jsonb_array_elements(items) item WHERE (item ->> 'id')::uuid = ANY(%(ids)s))
 """
+
+
+async def _erase_sources(tx: Tx, words: Sequence[str], naming: Sequence[UUID]) -> None:
+    """Delete the sources that have an address of the person, and those of the records that have lost the name.
+
+    An employee's address does not count: it is in all mail that this employee received or forwarded.
+    """
+    await tx.connection.execute(_DELETE, {"addresses": list(set(words) - await _staff(tx)), "naming": naming})
+
+
+async def waiting_forwards(tx: Tx, words: Sequence[str]) -> list[UUID]:
+    """The employees' messages that are set aside and have an address of the person."""
+    return [row["id"] for row in await (await tx.connection.execute(_FORWARDS, [words])).fetchall()]
+
+
+async def only_of_person(tx: Tx, ids: Sequence[UUID], words: Sequence[str]) -> list[UUID]:
+    """The forwards whose sole author is the person. The others keep the address, by which the erasure lists them."""
+    colleagues, found = await _staff(tx) - set(words), []
+    for id_ in ids:
+        mail = await asyncio.to_thread(parser.parse, await stored.source_of(tx.connection, id_))
+        authors = await asyncio.to_thread(forwards.authors, mail) - colleagues or {mail.sender}
+        if authors <= set(words):
+            found.append(id_)
+        else:
+            await tx.connection.execute(_ADD_ADDRESSES, [[each for each in mail.addresses if each in words], id_])
+    return found
+
+
+async def _staff(tx: Tx) -> set[str]:
+    return {row["email"] for row in await (await tx.connection.execute(_STAFF)).fetchall()}
+
+
+async def erase_recipient(tx: Tx, words: Sequence[str]) -> None:
+    """Replace the person in the headers of messages that are set aside. Call it while their rows list the person."""
+    addresses = b"|".join(re.escape(each.encode()) for each in words if "@" in each)
+    entry = re.compile(
+        rb'(?:"[^"]{0,200}"\s?|[^,:;<>"]{0,200})<(?:%b)>|(?<![\w.+-])(?:%b)(?![\w.-])' % (addresses, addresses),
+        re.IGNORECASE,
+    )
+    for row in await (await tx.connection.execute(_SET_ASIDE, [words])).fetchall() if addresses else ():
+        cursor = await tx.connection.execute(
+            "SELECT raw FROM crm.incoming_mail WHERE id = %s", [row["id"]], binary=True
+        )
+        headers, body = mime.split((await cursor.fetchall())[0]["raw"])
+        raw = entry.sub(b" " + _ERASED, headers) + b"\n" + body
+        await tx.connection.execute(_REPLACE, {"id": row["id"], "raw": raw, "words": words})

@@ -2,21 +2,32 @@
 
 A replacement cannot be undone, and a name can mean another person. So a term is replaced only in the records of the
 person's accounts and deals, and only if no colleague, employee or account has it too. All other places are listed.
+
+Regular expressions for PostgreSQL find a name, an address or a telephone number as people write it. They spell out both
+cases and the ends of a word, because PostgreSQL knows these only for the database's locale.
 """
 # ruff: noqa: S608 - statements contain only names from this file and quoted names from the catalog
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+import unicodedata
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 from uuid import UUID
 
 from psycopg.errors import QueryCanceled
 
-from threefold_crm.erasing import spellings
+from threefold_crm.model import phone_numbers
 from threefold_crm.request_context import Row, Tx
+
+_LETTER: Final = r"[0-9A-Za-z\u00c0-\u052f]"  # of scripts that put spaces between words
+_WRITTEN_OUT: Final = {"ä": "ae", "ö": "oe", "ü": "ue", "ß": "ss", "ø": "oe", "å": "aa", "'": "\u2019", "\u2019": "'"}
+_SPACE: Final = r"[\s_\u00a0]+"
+_BETWEEN_DIGITS: Final = r"[ \u00a0()./-]{0,3}"
+_MIN_DIGITS: Final = 7
+_MIN_BYTES: Final = 3
 
 TEXT: Final = "[erased]"
 REASON: Final = "erasure of a name"  # in the data log: the record itself is not erased
@@ -45,6 +56,52 @@ _SHOWN_WITH: Final = {
 }
 
 
+def spellings_of(term: str) -> str:
+    """The spellings of a term; none if it is too short to tell anything. A name may begin with the family name."""
+    if "@" not in term and len(digits := phone_numbers.national(phone_numbers.dialled(term))) >= _MIN_DIGITS:
+        return r"(?:(?:\+|00)[0-9]{1,3}[ ./-]*)?(?:\(0\) ?|\(?0?)" + _BETWEEN_DIGITS.join(digits)
+    words = [_letters(word) for word in term.replace(",", " ").split()]
+    if len(term.encode()) < _MIN_BYTES or not any(map(str.isalpha, term)):
+        return ""
+    if len(words) == 1:
+        return words[0]
+    return f"{f',?{_SPACE}'.join(words)}|{words[-1]},?{_SPACE}{_SPACE.join(words[:-1])}"
+
+
+def is_one_word(term: str) -> bool:
+    """Such a name can also be a common word, or the first name of somebody else."""
+    return len(term.split()) == 1 and "@" not in term and not phone_numbers.is_number(term)
+
+
+def any_of(terms: Iterable[str]) -> str:
+    return "|".join(filter(None, map(spellings_of, sorted(terms)))) or "a^"  # which matches nothing
+
+
+def as_word(pattern: str) -> str:
+    return f"(?<!{_LETTER})(?:{pattern})s?(?!{_LETTER})"
+
+
+def exactly(term: str) -> str:
+    """Return a regular expression that matches the spellings of a term where it stands alone.
+
+    It does not match a part of a double name, of a longer address, or of a number with an extension.
+    """
+    joint = "[._+-]" if "@" in term else "-"
+    return f"(?<!{_LETTER}{joint}?)(?:{any_of([term])})(?!{joint}?{_LETTER})"
+
+
+def _letters(word: str) -> str:
+    return "".join(_letter(each) for each in unicodedata.normalize("NFC", word))
+
+
+def _letter(letter: str) -> str:
+    split = unicodedata.normalize("NFD", letter)
+    bare = "".join(each for each in split if not unicodedata.combining(each))
+    forms = {letter, split, bare or letter, _WRITTEN_OUT.get(letter.lower(), letter)}
+    cased = {each for form in forms for each in (form, form.lower(), form.upper(), form.title())}
+    return f"(?:{'|'.join(map(re.escape, sorted(cased)))})"
+
+
 @dataclass(frozen=True, slots=True)
 class Search:
     """Says what an erasure looks for in the records that are not the person's own.
@@ -65,8 +122,8 @@ async def prepare(tx: Tx, persons: Sequence[UUID], terms: Collection[str]) -> Se
     certain = [
         term
         for term in terms
-        if not spellings.is_one_word(term)
-        and not await _rows(tx, _SHARED, persons=persons, related=related, pattern=spellings.exactly(term))
+        if not is_one_word(term)
+        and not await _rows(tx, _SHARED, persons=persons, related=related, pattern=exactly(term))
     ]
     return Search(related, frozenset([*terms, *former]), tuple(certain))
 
@@ -76,7 +133,7 @@ async def replace(tx: Tx, search: Search) -> list[UUID]:
     if not search.certain:
         return []
     await tx.connection.execute("SELECT set_config('crm.reason', %s, true)", [REASON])
-    about = {"related": search.related, "pattern": "|".join(map(spellings.exactly, search.certain)), "text": TEXT}
+    about = {"related": search.related, "pattern": "|".join(map(exactly, search.certain)), "text": TEXT}
     earlier = [row["record_id"] for row in await _rows(tx, _IN_HISTORY, **about)]
     changed = []
     for table, columns in _REPLACED.items():
@@ -94,12 +151,12 @@ async def remaining(tx: Tx, search: Search) -> list[Row]:
     Each has ``place`` (the table), ``kind`` and ``id``. One without ``complete`` stands for a table with more matches
     than are listed, or whose search timed out.
     """
-    anywhere = spellings.any_of(search.terms)
+    anywhere = any_of(search.terms)
     parts = {word for term in search.terms if "@" not in term for word in re.findall(r"[^\W\d_]+", term)}
     about = {
         "quick": anywhere,
-        "whole": spellings.as_word(anywhere),
-        "part": spellings.as_word(spellings.any_of(parts)),
+        "whole": as_word(anywhere),
+        "part": as_word(any_of(parts)),
     }
     places = []
     for table in await _rows(tx, _TABLES):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threefold_crm.cases import case_mail
+from threefold_crm.cases import cases
 from threefold_crm.mail_in import stored
 from threefold_crm.model.actor import Actor
 from threefold_crm.records import attachments, related
@@ -18,7 +18,7 @@ async def with_details(connection: Connection, actor: Actor, messages: list[Row]
         return []
     ids = [message["id"] for message in messages]
     files = await attachments.of_messages(connection, actor, ids)
-    sent = await case_mail.sent_for(connection, ids)
+    sent = await cases.mail_sent_for(connection, ids)
     received = await stored.details_of(connection, ids)
     return [
         message

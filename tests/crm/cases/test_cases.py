@@ -203,7 +203,7 @@ async def test_customer_may_only_rate_and_answer_their_own_resolved_case(env: Cr
         await _write_as(env, customer_actor, cases.answer, QUERIES, case["id"], "hm", internal=True)
     async with env.database.read() as connection:
         with pytest.raises(NotFound):
-            await cases.queue(connection, customer_actor)
+            await cases.list_queue(connection, customer_actor)
 
 
 async def test_queue_is_sorted_by_due_time(env: Crm) -> None:
@@ -218,12 +218,12 @@ async def test_queue_is_sorted_by_due_time(env: Crm) -> None:
     for name in ("waiting", "closed"):
         await env.update("queries", made[name], status=name)
     async with env.database.read() as connection:
-        rows = await cases.queue(connection, emma, mine=True)
+        rows = await cases.list_queue(connection, emma, mine=True)
         assert [row["subject"] for row in rows] == ["urgent", "high", "fix", "low", "waiting"]
         assert (rows[0]["assignee"], rows[0]["contact"], rows[2]["kind"]) == ("Emma", "Ada", "requests")
-        assert len(await cases.queue(connection, emma, team=team["id"], limit=2)) == 2
-        assert await cases.queue(connection, emma, team=uuid4()) == []
-        assert len(await cases.queue(connection, emma)) >= 5
+        assert len(await cases.list_queue(connection, emma, team=team["id"], limit=2)) == 2
+        assert await cases.list_queue(connection, emma, team=uuid4()) == []
+        assert len(await cases.list_queue(connection, emma)) >= 5
 
 
 async def test_overdue_cases_are_escalated_once(env: Crm) -> None:

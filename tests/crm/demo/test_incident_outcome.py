@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from threefold_crm.demo.customers import QuestionsVerdict
 from threefold_crm.demo.incident_outcome import IncidentOutcome, Waits, judge_outreach
-from threefold_crm.demo.questions import QuestionsVerdict
 
 WAVES = {"a": 1, "b": 2, "c": 2}
 

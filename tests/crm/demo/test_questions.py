@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from threefold_crm.demo.customers import FILED, TAKEN, Question
-from threefold_crm.demo.questions import judged
+from threefold_crm.demo.customers import FILED, TAKEN, Question, judged
 
 
 def question(customer: str, number: int, status: int = FILED) -> Question:

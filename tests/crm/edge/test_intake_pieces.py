@@ -19,11 +19,11 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.stores.store import Unknown
-from threefold_crm.edge import deferrable, intake_pieces
-from threefold_crm.edge.deferrable import Envelope
+from threefold_crm.edge import deferrable
+from threefold_crm.edge import intake as intake_pieces
+from threefold_crm.edge.deferrable import Envelope, content_of
 from threefold_crm.edge.errors import TooMany
 from threefold_crm.edge.intake import DeferrableRequest, DeferredRequests
-from threefold_crm.edge.sent_content import content_of
 from threefold_crm.model.actor import Actor, Role
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)
@@ -101,7 +101,7 @@ def test_a_small_request_that_an_earlier_build_cannot_file_has_version_2(target:
 
 async def test_a_listing_reads_no_pieces_and_any_store_gives_the_body() -> None:
     stores, intake = three_stores()
-    await intake_pieces.store(intake, LARGE)
+    await intake_pieces.store_pieces(intake, LARGE)
     await intake.put(ID, LARGE.encode(), LARGE.same)
     deferral = DeferredRequests(cast("Any", None), SystemClock(), intake)
     await deferral.refresh()
@@ -109,22 +109,22 @@ async def test_a_listing_reads_no_pieces_and_any_store_gives_the_body() -> None:
     assert sum(each.bytes_read for each in stores) < 5000
     assert listed.asked == replace(LARGE, pieces="").asked
     stores[0].away = stores[1].away = True
-    assert await intake_pieces.load(intake, listed) == BODY
+    assert await intake_pieces.load_body(intake, listed) == BODY
 
     await stores[2].delete([f"intake/{LARGE.piece_names[1]}"])
     with pytest.raises(Unavailable):
-        await intake_pieces.load(intake, listed)
+        await intake_pieces.load_body(intake, listed)
     stores[0].away = stores[1].away = False
     await intake.remove(LARGE.piece_names[1])
     with pytest.raises(Damaged):
-        await intake_pieces.load(intake, listed)
+        await intake_pieces.load_body(intake, listed)
 
 
 async def test_only_pieces_without_an_envelope_are_removed_after_an_hour() -> None:
     _, intake = three_stores()
     interrupted = replace(LARGE, id=UUID(int=8)).for_storing("second")
     for each in (LARGE, interrupted):
-        await intake_pieces.store(intake, each)
+        await intake_pieces.store_pieces(intake, each)
     await intake.put(ID, LARGE.encode(), LARGE.same)
     clock = Clock()
     deferral = DeferredRequests(cast("Any", None), clock, intake)
@@ -136,7 +136,7 @@ async def test_only_pieces_without_an_envelope_are_removed_after_an_hour() -> No
 
 async def test_pieces_stay_while_a_store_that_may_have_their_envelope_is_away() -> None:
     stores, intake = three_stores()
-    await intake_pieces.store(intake, LARGE)
+    await intake_pieces.store_pieces(intake, LARGE)
     await stores[0].delete([f"intake/{LARGE.piece_names[0]}"])
     await intake.put(ID, LARGE.encode(), LARGE.same)
     for each in stores[1:]:  # the envelope of the first attempt reached one store only
@@ -148,11 +148,11 @@ async def test_pieces_stay_while_a_store_that_may_have_their_envelope_is_away() 
         await deferral.refresh()
 
     repeated = replace(LARGE, taken=NOW + timedelta(hours=3)).for_storing("second")
-    await intake_pieces.store(intake, repeated)
+    await intake_pieces.store_pieces(intake, repeated)
     await intake.put(ID, repeated.encode(), repeated.same)
     stores[0].away = False
     chosen, _ = deferrable.choose_copy(await intake.read(ID))
-    assert await intake_pieces.load(intake, chosen) == BODY
+    assert await intake_pieces.load_body(intake, chosen) == BODY
 
 
 @pytest.mark.parametrize(("author", "mib"), [(UUID(ID), 255), (UUID(int=8), 2047)])

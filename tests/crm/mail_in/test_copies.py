@@ -15,7 +15,7 @@ from tests.support.crm.mail_samples import OWN, address, deliver, delivery_repor
 from tests.support.crm.mail_sender import sender
 from tests.support.crm.smtp_server import smtp_server
 from threefold.kernel.errors import NotFound
-from threefold_crm.cases import case_mail, cases, own_cases
+from threefold_crm.cases import cases, own_cases
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.mail_in import set_aside
 from threefold_crm.mail_in.filing import Filed, Outcome
@@ -52,12 +52,12 @@ class Issue:
     async def recipients(self) -> tuple[str, list[str], list[str]]:
         case = await self.desk.get("queries", self.id)
         async with self.desk.database.read() as connection:
-            found = await case_mail.recipients(connection, case)
+            found = await cases.recipients(connection, case)
         return found["to"], found["cc"], found["suggested"]
 
     async def change(self, add=(), remove=()) -> None:
         async with self.desk.database.write(EMPLOYEE) as tx:
-            await case_mail.change_cc(tx, QUERIES, self.id, add, remove)
+            await cases.change_cc(tx, QUERIES, self.id, add, remove)
 
     async def answer(self, *shown: str, added=(), **options) -> None:
         async with self.desk.database.write(EMPLOYEE) as tx:
@@ -66,7 +66,7 @@ class Issue:
 
     async def sent(self) -> dict:
         async with self.desk.database.read() as connection:
-            return {row["to_address"]: row for row in (await case_mail.sent_for(connection, [self.last]))[self.last]}
+            return {row["to_address"]: row for row in (await cases.mail_sent_for(connection, [self.last]))[self.last]}
 
 
 async def send_all(desk: Crm, journal: Path, refused: str = "") -> dict:

@@ -15,7 +15,7 @@ from tests.support.crm.smtp_server import CUT_OFF, smtp_server
 from tests.support.invariant import check_invariant
 from tests.support.monitoring.receivers import tls_context
 from tests.support.ports import free_port
-from threefold_crm.cases import case_mail, cases
+from threefold_crm.cases import cases
 from threefold_crm.mail_out import overview, queue, threads, transitions
 from threefold_crm.mail_out.smtp import SmtpServer
 from threefold_crm.model.actor import SYSTEM
@@ -42,7 +42,7 @@ async def desk(shared: Crm) -> Crm:
 
 async def state_of(desk: Crm, interaction) -> str | None:
     async with desk.database.read() as connection:
-        found = await case_mail.sent_for(connection, [interaction["id"]])
+        found = await cases.mail_sent_for(connection, [interaction["id"]])
     return found[interaction["id"]][0]["delivery"].text if found else None
 
 

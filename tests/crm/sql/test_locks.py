@@ -17,7 +17,7 @@ import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm
 from threefold.kernel.errors import NotFound
-from threefold_crm.api import shapes
+from threefold_crm.api import models
 from threefold_crm.api.bulk import all_or_nothing
 from threefold_crm.clocks import case_clocks
 from threefold_crm.model.actor import SYSTEM
@@ -71,7 +71,7 @@ async def _contacts(env: Crm, count: int) -> list[Any]:
 
 def _bulk_changes(rows: Sequence[Any], **values: Any) -> list[Any]:
     items = [{"do": "change", "id": str(row["id"]), "version": row["version"], "changes": values} for row in rows]
-    return shapes.BULK["contacts"](items=items).items  # type: ignore[call-arg,attr-defined,no-any-return]
+    return models.BULK["contacts"](items=items).items  # type: ignore[call-arg,attr-defined,no-any-return]
 
 
 async def test_two_bulk_requests_in_opposite_orders(env: Crm) -> None:
@@ -129,7 +129,7 @@ async def test_move_of_a_case_to_an_account_that_is_being_merged(env: Crm) -> No
         {"do": "change", "id": str(case["id"]), "version": 1, "changes": changes}
         for case, changes in zip(cases, ({"priority": 2}, {"account_id": str(one["id"])}), strict=True)
     ]
-    changes_requested = shapes.BULK["queries"](items=items).items  # type: ignore[call-arg,attr-defined]
+    changes_requested = models.BULK["queries"](items=items).items  # type: ignore[call-arg,attr-defined]
     await _run_against_each_other(
         env,
         "queries",

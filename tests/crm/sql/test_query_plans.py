@@ -62,9 +62,9 @@ async def test_frequent_queries_use_an_index(env: Crm) -> None:
     plans: list[str] = []
     async with env.database.read() as plain:
         connection: Any = _Explained(plain, plans)
-        await cases.queue(connection, EMPLOYEE)
-        await cases.queue(connection, EMPLOYEE, mine=True)
-        await cases.queue(connection, EMPLOYEE, team=uuid4())
+        await cases.list_queue(connection, EMPLOYEE)
+        await cases.list_queue(connection, EMPLOYEE, mine=True)
+        await cases.list_queue(connection, EMPLOYEE, team=uuid4())
         await merge.duplicates(connection, RECORD_TYPES["contacts"])
     async with env.database.write(SYSTEM) as tx:
         tx.connection = connection = _Explained(tx.connection, plans)

@@ -17,8 +17,7 @@ from threefold.features.calls.call_switch import CallLog
 from threefold.features.calls.calls_wiring import connector_of
 from threefold.features.calls.kamailio import Kamailio
 from threefold.features.calls.switch_record import CallRecord
-from threefold_crm.demo.sip import Call
-from threefold_crm.demo.telephone import KamailioSystem
+from threefold_crm.demo.telephone import Call, KamailioSystem
 
 pytestmark = [needs_kamailio, pytest.mark.slow]
 RING_S = 20.0  # on a busy machine

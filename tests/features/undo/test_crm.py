@@ -79,7 +79,7 @@ async def seen(crm, name):
     """The search's hits and the number of open cases."""
     async with crm.database.read() as connection:
         return {hit.id for hit in await search(connection, EMPLOYEE, name)}, len(
-            await cases.queue(connection, EMPLOYEE)
+            await cases.list_queue(connection, EMPLOYEE)
         )
 
 

@@ -31,7 +31,7 @@ WITH_TYPES = (
     "threefold.recover.plan.recovery_log",
     "threefold.recover.wal.stop_point",
     "threefold.storage.quorum.upgrade_notice",
-    "threefold_crm.demo.questions",
+    "threefold_crm.demo.customers",
     "threefold_crm.request_context",
 )
 

@@ -33,11 +33,10 @@ from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import idempotency
 from threefold_crm.edge.audit import AuditBuffer
 from threefold_crm.edge.authentication import Session
-from threefold_crm.edge.connection_limit import ConnectionLimit
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.intake import DeferredRequests
 from threefold_crm.edge.request_body import RequestBody
-from threefold_crm.edge.request_context import EdgeRequestContext, RequestInfo
+from threefold_crm.edge.request_context import ConnectionLimit, EdgeRequestContext, RequestInfo
 from threefold_crm.model.actor import Actor
 from threefold_crm.services import provide
 from threefold_crm.sql.database import Database

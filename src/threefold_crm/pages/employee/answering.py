@@ -13,7 +13,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.cases import case_mail, cases, saved_replies
+from threefold_crm.cases import cases, saved_replies
 from threefold_crm.mail_out import copies, queue
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Invalid
@@ -107,9 +107,7 @@ async def recipients(request: Request, ctx: CurrentContext, kind: str, record: s
     require_staff(ctx.actor)
     case, id_ = case_of(kind), id_of(record)
     async with ctx.read() as connection:
-        found = await case_mail.recipients(
-            connection, await records.get(connection, ctx.actor, case, id_, deleted=True)
-        )
+        found = await cases.recipients(connection, await records.get(connection, ctx.actor, case, id_, deleted=True))
     context = {"recipients": found, "record_path": f"/records/{kind}/{id_}", "live": f"{kind}:{id_}"}
     return render(request, "employee/recipients.html", context)
 
@@ -119,7 +117,7 @@ async def change_cc(request: Request, ctx: CurrentContext, kind: str, record: st
     require_staff(ctx.actor)
     case, id_, texts = case_of(kind), id_of(record), await forms.fields(request)
     add, remove = _addresses(texts, "add"), [texts.get("remove", "")[: _ADDRESS.maximum]]
-    reply = await ctx.write(no_content(lambda tx: case_mail.change_cc(tx, case, id_, add, remove)))
+    reply = await ctx.write(no_content(lambda tx: cases.change_cc(tx, case, id_, add, remove)))
     return to_response(reply) if reply.status >= 400 else await recipients(request, ctx, kind, record)
 
 

@@ -9,7 +9,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.output.words import plural
-from threefold_crm.datalog import bulk_history
+from threefold_crm.datalog import timeline
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.pages.query_parameters import OptionalId, id_or_none
 from threefold_crm.pages.rendering import render
@@ -26,7 +26,7 @@ _PAGE: Final = 50
 async def list_page(request: Request, ctx: CurrentContext, before: OptionalId = None) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        found = await bulk_history.recent(connection, _PAGE + 1, before)
+        found = await timeline.recent_bulk_changes(connection, _PAGE + 1, before)
         rows = await with_summaries(connection, found[:_PAGE])
     context = {
         "rows": rows,
@@ -41,8 +41,8 @@ async def batch_page(request: Request, ctx: CurrentContext, batch: str) -> Respo
     require_staff(ctx.actor)
     id_ = id_of(batch)
     async with ctx.read() as connection:
-        (row,) = await with_summaries(connection, [await bulk_history.one(connection, id_)])
-        changed = await bulk_history.changed_records(connection, id_)
+        (row,) = await with_summaries(connection, [await timeline.bulk_change(connection, id_)])
+        changed = await timeline.changed_records(connection, id_)
         titles = await related.titles(connection, {row["kind"]: [each["id"] for each in changed]})
     reasons = {UUID(each["id"]): each["why"] for each in row["left_over"] or ()}
     records = [{**each, "title": titles.get(each["id"], ""), "why": reasons.get(each["item"], "")} for each in changed]

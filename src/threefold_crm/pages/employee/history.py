@@ -18,7 +18,7 @@ from fastapi import Request, Response
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.clocks import case_states
-from threefold_crm.datalog import bulk_history, timeline
+from threefold_crm.datalog import timeline
 from threefold_crm.datalog.history import python_values
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
@@ -63,7 +63,7 @@ async def history_page(
     has_older = bool(found) and found[-1]["version"] > 1
     tagged: list[Row] = []
     if found and kind.name in LINKABLE:
-        tagged = await bulk_history.tagging_times(connection, row["id"], found[-1]["at"] if has_older else None, below)
+        tagged = await timeline.tagging_times(connection, row["id"], found[-1]["at"] if has_older else None, below)
     return {
         "entries": await _with_bulk_changes(connection, entries, tagged),
         "before": found[-1]["version"] if has_older else None,
@@ -81,7 +81,7 @@ def _referred(kind: RecordType, entries: Sequence[Row]) -> dict[str, set[UUID]]:
 async def _with_bulk_changes(connection: Connection, entries: list[Row], tagged: Sequence[Row]) -> list[Row]:
     """Add its ``batch`` to each entry. Tags are records of their own, so their bulk changes get additional entries."""
     times = [each["at"] for each in (*entries, *tagged) if each.get("op") != "create"]
-    found = await bulk_history.at_times(connection, times) if times else []
+    found = await timeline.bulk_changes_at(connection, times) if times else []
     batches = {(batch["at"], batch["by"]): batch for batch in await bulk_changes.with_summaries(connection, found)}
     merged = [{**entry, "batch": batches.pop((entry["at"], entry["actor"]), None)} for entry in entries]
     for each in tagged:

@@ -67,7 +67,7 @@ async def _context(connection: Connection, ctx: RequestContext, show: str, only:
     team = await _team(connection, ctx.actor.user)
     if show == "team" and team is None:
         show = "all"
-    find = partial(unread.marked_queue, replied=only == "replied") if only else partial(cases.queue)
+    find = partial(unread.marked_queue, replied=only == "replied") if only else partial(cases.list_queue)
     rows = await find(
         connection,
         ctx.actor,

@@ -12,7 +12,7 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold_crm.cases import case_mail, saved_replies
+from threefold_crm.cases import cases, saved_replies
 from threefold_crm.clocks import case_states, policies
 from threefold_crm.exchange import imports
 from threefold_crm.model import permissions
@@ -112,7 +112,7 @@ async def context_of(  # noqa: C901, PLR0912 - one branch for each part of the p
             wanted.setdefault("contacts", set()).add(id_)
     if "answer" in want and kind.name in CASES:
         context |= {
-            "recipients": await case_mail.recipients(connection, row),
+            "recipients": await cases.recipients(connection, row),
             "saved_replies": await saved_replies.names(connection),
             "signature": await saved_replies.signature_of(connection, ctx.actor.user),
         }
