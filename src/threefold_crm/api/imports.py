@@ -26,12 +26,11 @@ from threefold_crm.exchange import (
     csv_reading,
     file_kinds,
     file_reading,
-    import_answers,
+    import_choices,
     import_files,
     import_kinds,
     import_rules,
     imports,
-    text_encoding,
     value_questions,
 )
 from threefold_crm.exchange.import_choices import Choices
@@ -219,7 +218,7 @@ class Imports(ResponseModel):
 _UPLOAD_PARAMETERS: Final = (
     Param("dry_run", "Check the file without importing it.", params.YesNo, default=False),
     params.NAME,
-    Param("encoding", "The encoding, if it cannot be detected.", params.choice(*text_encoding.ENCODINGS)),
+    Param("encoding", "The encoding, if it cannot be detected.", params.choice(*csv_reading.ENCODINGS)),
     Param("delimiter", "The delimiter, if it cannot be detected.", params.choice(*_DELIMITERS)),
     *(Param(name, about, params.choice(*import_rules.OPTIONS[name])) for name, about in _OPTIONS.items()),
     Param("other_kind", _OTHER_KIND, params.choice(*import_kinds.OTHER_KIND)),
@@ -265,7 +264,7 @@ def _upload_parameters(kind: RecordType) -> tuple[Param, ...]:
     # SKUs are unique, so "create" cannot add a second product with the same SKU.
     policies = [each for each in import_rules.POLICIES if (kind.name, each) != ("products", "create")]
     duplicates = Param("duplicates", "How to handle a row whose record already exists.", params.choice(*policies))
-    own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_answers.KINDS else []
+    own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_choices.KINDS else []
     if kind.name == import_kinds.TICKETS:
         own += [Param("zone", _ZONE, Zone), Param("incomplete", _INCOMPLETE, params.choice(*import_kinds.OTHER_KIND))]
     if kind.field("currency"):

@@ -17,7 +17,7 @@ from psycopg import sql
 from threefold_crm.clocks import answer_clocks, case_clocks, case_states
 from threefold_crm.clocks.escalation import escalate_due
 from threefold_crm.clocks.policies import clocks
-from threefold_crm.mail_out import copies, overview, queue, rules
+from threefold_crm.mail_out import copies, overview, queue, refusals
 from threefold_crm.mail_out import queue as mail_queue
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import Actor
@@ -240,5 +240,5 @@ async def mail_sent_for(connection: Connection, interactions: Sequence[UUID]) ->
     server = await overview.server_state(connection) if rows else {}
     sent: dict[UUID, list[Row]] = {}
     for row in rows:
-        sent.setdefault(row["interaction_id"], []).append(row | {"delivery": rules.delivery_text(row, server)})
+        sent.setdefault(row["interaction_id"], []).append(row | {"delivery": refusals.delivery_text(row, server)})
     return sent

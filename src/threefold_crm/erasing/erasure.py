@@ -27,7 +27,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import other_records
 from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.mail_in import forwards, mime, parser, stored
-from threefold_crm.mail_out import rules
+from threefold_crm.mail_out import refusals
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
@@ -177,7 +177,7 @@ async def _erase_history(tx: Tx, records: list[UUID]) -> None:
 
 async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
     """Erase sent, waiting and received e-mail. Returns the fingerprints of the received messages."""
-    await tx.connection.execute(_OUTREACH, {**about, "erased": rules.ERASED})
+    await tx.connection.execute(_OUTREACH, {**about, "erased": refusals.ERASED})
     await tx.connection.execute(_OUTGOING_MAIL, about)
     await tx.connection.execute(_MAIL_THREADS, about)
     await tx.connection.execute(_LISTS, about)

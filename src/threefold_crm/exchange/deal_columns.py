@@ -12,15 +12,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from threefold_crm.exchange import (
-    column_mapping,
-    column_names,
-    consent_words,
-    deal_words,
-    import_cells,
-    import_words,
-    value_counts,
-)
+from threefold_crm.exchange import column_mapping, column_names, consent_words, deal_words, import_cells, value_counts
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.column_words import folded, terms, words_of
 from threefold_crm.exchange.file_reading import SAMPLE_ROWS
@@ -77,7 +69,9 @@ class _Sampled:
     def meanings(self, field: str) -> list[str]:
         """Return what each cell means as a stage or as an outcome; an empty text where that is unknown."""
         return [
-            deal_words.known(field, self.name, value_counts.value_of(cell)) if cell else value_counts.NOTHING
+            deal_words.known_deal_meaning(field, self.name, value_counts.value_of(cell))
+            if cell
+            else value_counts.NOTHING
             for cell in self.cells
         ]
 
@@ -116,7 +110,7 @@ def _left_out(columns: Sequence[_Sampled]) -> list[_Sampled]:
 
 def _said_by_row(columns: Sequence[_Sampled]) -> list[set[str]]:
     """Return the meanings that the columns of the stage and of the outcome have in each row."""
-    meanings = [each.meanings(each.field) for each in columns if each.field in deal_words.TOPICS]
+    meanings = [each.meanings(each.field) for each in columns if each.field in deal_words.DEAL_TOPICS]
     return [{each[row] for each in meanings} for row in range(len(columns[0].cells))]
 
 
@@ -143,7 +137,9 @@ def _may_be_outcome(columns: Sequence[_Sampled], column: _Sampled, taken: Sequen
         return True
     meanings = column.meanings("outcome")
     if not taken and column.is_named(_OF_STAGE):
-        meanings = [known or deal_words.likely(cell) for known, cell in zip(meanings, column.cells, strict=True)]
+        meanings = [
+            known or deal_words.likely_deal_meaning(cell) for known, cell in zip(meanings, column.cells, strict=True)
+        ]
     if set(meanings).isdisjoint(deal_words.CLOSED) or column.mostly(_is_date):
         return False
     rows = [(own, said) for own, said in zip(meanings, _said_by_row(columns), strict=True) if own in deal_words.CLOSED]
@@ -177,9 +173,7 @@ def _may_be_amount(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
 
 
 def _may_be_currency(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
-    return not taken and all(
-        len(cell) <= 3 and import_words.currencies_in(f" {cell.upper()}") for cell in column.filled
-    )
+    return not taken and all(len(cell) <= 3 and deal_words.currencies_in(f" {cell.upper()}") for cell in column.filled)
 
 
 def _may_follow(field: str, column: _Sampled, taken: Sequence[_Sampled]) -> bool:
@@ -204,11 +198,11 @@ def _is_counter(cells: Sequence[str]) -> bool:
 
 
 def _is_like_stage(cell: str) -> bool:
-    return bool(deal_words.known("stage", "", cell) or deal_words.likely(cell))
+    return bool(deal_words.known_deal_meaning("stage", "", cell) or deal_words.likely_deal_meaning(cell))
 
 
 def _is_date(cell: str) -> bool:
-    day = import_words.without_time(cell[:60])
+    day = deal_words.without_time(cell[:60])
     return not day.isdigit() and any(_is_read(written_dates.read_date, day, order=each) for each in ("dmy", "mdy"))
 
 

@@ -1,30 +1,87 @@
-"""Applies a user's choices to an import that is not finished: its record type, columns, options and answers."""
+"""Applies a user's choices to an import that is not finished: its record type, columns, options and answers.
+
+For value_questions.py, the counted values of the import's file and the answers of users are stored. The answers of an
+import are remembered when it is imported, and dropped when it is undone: they may be the reason for the undo.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import io
+import tempfile
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
-from typing import Any
+from typing import IO, Any, Final
+from uuid import UUID
 
 from threefold_crm.clocks import policies
 from threefold_crm.exchange import (
+    csv_reading,
     file_reading,
-    import_answers,
     import_files,
     import_kinds,
     import_rules,
+    value_counts,
     value_questions,
 )
 from threefold_crm.exchange.column_mapping import CHOSEN, Column
 from threefold_crm.exchange.csv_reading import Sheet
 from threefold_crm.exchange.import_kinds import TICKETS
+from threefold_crm.exchange.value_counts import Counts
 from threefold_crm.exchange.value_questions import Survey
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Connection, Row, Tx
+
+KINDS: Final = ("contacts", "queries", "deals")  # the record types whose values can be asked about
+_MAX_STAGES: Final = 150  # a file can hold many pipelines, each with its own stages
+_REMEMBER: Final = """
+    INSERT INTO crm.import_meanings (import_id, key, meaning)
+    SELECT %s, * FROM unnest(%s::bytea[], %s::text[]) ORDER BY 2
+    ON CONFLICT (key) DO UPDATE SET meaning = excluded.meaning, import_id = excluded.import_id
+"""
+
+
+async def survey_of(connection: Connection, row: Row) -> Survey:
+    """Return the survey of an import, without remembered answers. Its counts are empty until `counted` has run."""
+    cursor = await connection.execute("SELECT value_counts, answers FROM crm.imports WHERE id = %s", [row["id"]])
+    stored = (await cursor.fetchall())[0]
+    counts = [
+        [(value, many) for value, many in column] for column in stored["value_counts"] or [[]] * len(row["header"])
+    ]
+    columns = [Column(**each) for each in row["columns"]]
+    confirms_all = row["options"].get("confirm") == "all"
+    return Survey(row["kind"], row["header"], columns, counts, row["source"], confirms_all, stored["answers"] or {})
+
+
+async def counted(connection: Connection, import_id: UUID, sheet: Sheet, survey: Survey) -> Survey:
+    """Count the values of the whole file, unless an earlier check has."""
+    if survey.kind not in KINDS or any(survey.counts):
+        return survey
+    with tempfile.TemporaryFile() as file:
+        await import_files.load(connection, import_id, file)
+        return replace(survey, counts=await asyncio.to_thread(_count, file, sheet, survey.kind))
+
+
+def _count(file: IO[bytes], sheet: Sheet, kind: str) -> list[Counts]:
+    rows = (row.cells for row in csv_reading.rows(file, sheet) if not row.passed and not row.error)
+    return value_counts.count(sheet.header, rows, _MAX_STAGES if kind == "deals" else value_counts.MAX_VALUES)
+
+
+async def with_remembered(connection: Connection, survey: Survey) -> Survey:
+    keys = await asyncio.to_thread(value_questions.memory_keys, survey)
+    cursor = await connection.execute("SELECT key, meaning FROM crm.import_meanings WHERE key = ANY(%s)", [keys])
+    return replace(survey, remembered={bytes(row["key"]): row["meaning"] for row in await cursor.fetchall()})
+
+
+async def remember_answers(tx: Tx, import_id: UUID, survey: Survey) -> None:
+    if found := await asyncio.to_thread(value_questions.to_remember, survey):
+        await tx.connection.execute(_REMEMBER, [import_id, list(found), list(found.values())])
+
+
+async def forget_answers(tx: Tx, import_id: UUID) -> None:
+    await tx.connection.execute("DELETE FROM crm.import_meanings WHERE import_id = %s", [import_id])
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +121,7 @@ async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Conf
         raise Conflict(f"this import is {row['status']}", hint="upload the file again")
     changes = await _chosen_settings(tx, row, choices)
     chosen = {**row, **changes}
-    survey = await import_answers.survey_of(tx.connection, chosen)
+    survey = await survey_of(tx.connection, chosen)
     # The answers about a column end when it gets another field.
     old, new = fields_of(row), fields_of(chosen)
     same = {at: each for at, each in survey.answers.items() if old[int(at)] == new[int(at)]}
@@ -74,8 +131,8 @@ async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Conf
     survey = replace(survey, answers=value_questions.checked_answers(survey, choices.meanings))
     if not import_kinds.is_refused_kind(chosen):
         if reads_file:
-            survey = await import_answers.counted(tx.connection, row["id"], sheet_of(row), survey)
-        survey = await import_answers.with_remembered(tx.connection, survey)
+            survey = await counted(tx.connection, row["id"], sheet_of(row), survey)
+        survey = await with_remembered(tx.connection, survey)
         survey = replace(survey, columns=await asyncio.to_thread(value_questions.with_consent_marked, survey))
     columns = await asyncio.to_thread(value_questions.value_columns, survey)
     changes |= stored_columns(row["header"], survey.columns) | {

@@ -11,9 +11,9 @@ from threefold_crm.clocks.sla import Office
 from threefold_crm.exchange import (
     column_mapping,
     deal_columns,
+    deal_words,
     file_kinds,
     import_rules,
-    import_words,
     ticket_columns,
     value_questions,
 )
@@ -71,7 +71,7 @@ def options_with_defaults(given: Mapping[str, str]) -> dict[str, str]:
 
 def _currency_code(text: str) -> str:
     code = text.strip().upper()
-    if not re.fullmatch("[A-Z]{3}", code) or import_words.currencies_in(f" {code}") != (code,):
+    if not re.fullmatch("[A-Z]{3}", code) or deal_words.currencies_in(f" {code}") != (code,):
         raise Invalid("invalid options", {"currency": "must be the code of a currency, such as EUR or USD"})
     return code
 

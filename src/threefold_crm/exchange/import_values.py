@@ -13,11 +13,17 @@ from functools import lru_cache, partial
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.exchange import column_mapping, deal_words, import_cells, import_rules, import_words, table_layout
+from threefold_crm.exchange import column_mapping, deal_words, import_cells, import_rules, table_layout
 from threefold_crm.exchange.column_words import folded, terms
-from threefold_crm.exchange.deal_stages import StageReader
-from threefold_crm.exchange.import_consent import ConsentReader, has_opt_out
-from threefold_crm.exchange.import_phones import ERROR, FORMAT_AS_TEXT, SHORTENED, PhoneReader
+from threefold_crm.exchange.import_phones import (
+    ERROR,
+    FORMAT_AS_TEXT,
+    SHORTENED,
+    ConsentReader,
+    PhoneReader,
+    StageReader,
+    has_opt_out,
+)
 from threefold_crm.exchange.import_rules import OPT_OUTS, PHONES, RowError
 from threefold_crm.model import phone_numbers, validation, written_dates, written_numbers, written_values
 from threefold_crm.model.errors import InvalidValue
@@ -99,7 +105,7 @@ class RowReader:
         self._read_from: dict[str, int] = {}  # the column of each field's latest value
         self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
         for target in dict.fromkeys(
-            each for each in reading.columns if each not in ("", *OPT_OUTS, *deal_words.TOPICS)
+            each for each in reading.columns if each not in ("", *OPT_OUTS, *deal_words.DEAL_TOPICS)
         ):
             positions = [at for at, each in enumerate(reading.columns) if each == target]
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
@@ -111,7 +117,7 @@ class RowReader:
         self._stages = StageReader(reading.header, reading.columns, reading.meanings, self.notes)
         self._marks = [step for step in self._steps if step[0] in ("deleted", "is_company")]
         self._marks += [
-            ("deleted", at, import_words.is_deleted)
+            ("deleted", at, deal_words.is_deleted)
             for at, name in enumerate(reading.header)
             if terms(name) - {reading.kind.one} == {"status"}
         ]
@@ -213,7 +219,7 @@ class RowReader:
         return values, faults
 
     def _parser(self, target: str, name: str) -> Callable[[str], Any]:
-        if read := import_words.mark_reader(target, name):
+        if read := deal_words.mark_reader(target, name):
             return read
         if target == "value" and "actual" in terms(name):  # 0 until the deal is won
             return lambda text: amount if (amount := self._amount(target, text)).cents else None
@@ -224,7 +230,7 @@ class RowReader:
             "other_phones": partial(
                 _exact_phones if self._reading.source == "Threefold" else validation.parse_text, of
             ),
-            "language": lambda text: validation.parse_text(of, import_words.language(text)),
+            "language": lambda text: validation.parse_text(of, deal_words.language(text)),
             "currency": self._currency,
             "website": self._domain
             if "domain" in terms(name)
@@ -263,9 +269,9 @@ class RowReader:
     def _currency(self, text: str) -> Any:
         if text == "-99" or _UUID.fullmatch(text):  # SuiteCRM exports the id of the currency
             return None
-        if len(text) == 1 and (signed := import_words.currencies_in(f" {text}")):
+        if len(text) == 1 and (signed := deal_words.currencies_in(f" {text}")):
             return self._one_currency(signed)
-        return validation.parse_text(self._fields["currency"], import_words.currency(text))
+        return validation.parse_text(self._fields["currency"], deal_words.currency(text))
 
     def _domain(self, text: str) -> Any:
         return _text(self._fields["website"], self._first_of(text, ",; ").strip("[]\"'"))
@@ -308,7 +314,7 @@ class RowReader:
 
     def _date(self, text: str) -> Any:
         chosen = self._reading.options.get("dates", "detect")
-        day = import_words.without_time(text)
+        day = deal_words.without_time(text)
         order = chosen if chosen != "detect" else "" if "." in day else self._shown.get("close_on", "")
         try:
             return written_dates.read_date(day, order=order)
@@ -383,7 +389,7 @@ class RowReader:
         if not values.get("currency"):
             signed = amount.currencies if amount else ()
             at = self._read_from[target if amount else f"{target}_cents"]
-            named = import_words.currencies_in(self._reading.header[at])
+            named = deal_words.currencies_in(self._reading.header[at])
             agreed = [each for each in signed if each in named]
             values["currency"] = self._one_currency(agreed or signed or named)
         if amount and not amount.fits(values["currency"] or ""):

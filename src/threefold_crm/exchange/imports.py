@@ -25,11 +25,10 @@ from threefold.kernel.report import log_event
 from threefold_crm.exchange import (
     file_kinds,
     file_reading,
-    import_answers,
     import_choices,
     import_files,
     import_kinds,
-    import_preview,
+    import_plan,
     import_rules,
     import_undo,
 )
@@ -41,8 +40,7 @@ from threefold_crm.exchange.import_load import ImportLoader
 from threefold_crm.exchange.import_plan import LISTED, ImportPlan, Progress
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.exchange.import_values import Reading
-from threefold_crm.exchange.ticket_load import TicketLoader
-from threefold_crm.exchange.ticket_plan import TicketPlan
+from threefold_crm.exchange.ticket_plan import TicketLoader, TicketPlan
 from threefold_crm.exchange.value_counts import key_of
 from threefold_crm.model import permissions
 from threefold_crm.model.actor import Actor
@@ -150,7 +148,7 @@ async def former_id(connection: Connection, issue: UUID) -> str | None:
 
 
 async def finished_records(connection: Connection, import_id: UUID) -> list[Row]:
-    """Return the first records of the last check, as the import would save them (import_preview.py)."""
+    """Return the first records of the last check, as the import would save them (import_plan.py)."""
     cursor = await connection.execute("SELECT finished_records FROM crm.imports WHERE id = %s", [import_id])
     return (await cursor.fetchall())[0]["finished_records"] or []
 
@@ -182,7 +180,7 @@ async def run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress:
     await tx.connection.execute("SELECT set_config('crm.reason', 'import', true)")
     result = await _process(tx, configured.row, progress, write=True) | {"done": 0, "phase": ""}
     if result["status"] == "done":
-        await import_answers.remember(tx, import_id, configured.survey)
+        await import_choices.remember_answers(tx, import_id, configured.survey)
         until = tx.now + import_files.KEPT
         result |= {"done": result["rows"], "data": None, "finished_at": tx.now, "undo_until": until}
     return await _update(tx, import_id, {**configured.changes, **result})
@@ -202,7 +200,7 @@ async def _process(tx: Tx, row: Row, progress: Progress, *, write: bool) -> dict
         if write and not refused:
             await loader(plan, row["id"]).write(progress)
         else:
-            records = await import_preview.finished_records(plan, loader(plan, row["id"]).planned_records())
+            records = await import_plan.finished_records(plan, loader(plan, row["id"]).planned_records())
         await import_files.delete_rows(tx, row["id"])
         for verdict, many in (("bad", counts["faulty"]), ("skip", counts["skipped"])):
             if many:
@@ -266,7 +264,7 @@ async def undo(tx: Tx, import_id: UUID, progress: Progress = _no_progress) -> Ro
     tx.bulky = True
     await tx.connection.execute(f"{_NO_TIMEOUT}; SELECT set_config('crm.reason', 'undo of an import', true)".encode())
     result = await import_undo.reverse(tx, import_id, progress)
-    await import_answers.forget(tx, import_id)
+    await import_choices.forget_answers(tx, import_id)
     ended = {"undone_at": tx.now, "undone_by": tx.actor.user, "phase": ""}
     return await _update(tx, import_id, {"undo": result, "done": row["rows"], **ended})
 

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold_crm.exchange import column_names, import_cells, ticket_words
+from threefold_crm.exchange import column_names, deal_words, import_cells
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.column_words import UNKNOWN, folded, key_of, terms
 from threefold_crm.model.record_types import Field
@@ -106,7 +106,7 @@ def source_of(header: Sequence[str]) -> str:
 
 def meaning(name: str) -> tuple[str, int]:
     """The field of a column name, and its rank among the names of that field."""
-    if technical := re.fullmatch(r"(.+) \{(\w+)\}", name):  # see workbook_reading.py
+    if technical := re.fullmatch(r"(.+) \{(\w+)\}", name):  # see file_reading.py
         return max(map(meaning, technical.groups()), key=lambda each: bool(each[0]))
     name = re.sub(r"\((?:UTC|GMT|Contact|Customer)\)| UTC$|[ _]\d\d?$", "", name)
     word = folded(re.sub(r"^(.+) - \1$", r"\1", name))  # GLPI: "Requester - Requester"
@@ -162,7 +162,7 @@ def _by_values(name: str, values: list[str], fields: list[str]) -> str:
         if (
             topic not in fields
             and re.search(topic[:4], name)
-            and any(ticket_words.suggestion(topic, each, "") for each in values)
+            and any(deal_words.ticket_suggestion(topic, each, "") for each in values)
         ):
             return topic
     of_customer = _OF_CUSTOMER.search(name) and not _OF_OTHERS.search(name)

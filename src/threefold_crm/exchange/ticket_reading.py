@@ -17,7 +17,7 @@ from typing import IO, Any, Final
 
 from defusedxml import ElementTree
 
-from threefold_crm.exchange import csv_reading, ticket_columns, ticket_words
+from threefold_crm.exchange import csv_reading, deal_words, ticket_columns
 from threefold_crm.model.errors import Invalid
 
 MAX_FILES: Final = 2_000
@@ -97,7 +97,7 @@ class TicketExport:
             self._remember(person, is_person=True)
         row = self._row(ticket, _TICKET)
         for name in ("status", "priority"):  # a file of bad rows does not show the program
-            row[name] = ticket_words.CODES[self.source, name].get(row[name], row[name])
+            row[name] = deal_words.TICKET_CODES[self.source, name].get(row[name], row[name])
         if "true" in (row["deleted"], _text(ticket, "spam")) or row["status"] == "deleted":
             yield {"number": row["number"], "deleted": "true"}
             return

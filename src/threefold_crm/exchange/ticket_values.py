@@ -14,7 +14,7 @@ from zoneinfo import ZoneInfo
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import read_clock, resolve_zone
-from threefold_crm.exchange import import_cells, import_phones, import_rules, ticket_columns, ticket_words, value_counts
+from threefold_crm.exchange import deal_words, import_cells, import_phones, import_rules, ticket_columns, value_counts
 from threefold_crm.exchange.column_names import folded
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.exchange.import_values import Reading, Values
@@ -79,9 +79,9 @@ class TicketReader:
 
     def _parser(self, target: str, at: int) -> Callable[[str], Any]:
         name = self._reading.header[at]
-        if target in ticket_words.TOPICS:
+        if target in deal_words.TICKET_TOPICS:
             meanings = self._reading.meanings.get(at, {})
-            return lru_cache(maxsize=64)(partial(self._word, ticket_words.TOPICS[target], meanings))
+            return lru_cache(maxsize=64)(partial(self._word, deal_words.TICKET_TOPICS[target], meanings))
         if target.endswith("_at"):
             return partial(self._time, "UTC" if re.search(r"\b(?:UTC|GMT)\b", name) else "")
         if target == "private" and re.search("(?:visibility|type)$", folded(name)):  # "no" or 0 can mean either
@@ -102,7 +102,7 @@ class TicketReader:
         """Return the stored value for a status or a priority; None if the word has no meaning."""
         meaning = (
             meanings.get(value_counts.key_of(value_counts.value_of(text)))
-            or ticket_words.suggestion(topic, text, self._reading.source)
+            or deal_words.ticket_suggestion(topic, text, self._reading.source)
             or meanings.get(value_counts.OTHER, value_counts.NOTHING)
         )
         return None if meaning == value_counts.NOTHING else _PRIORITY_NUMBERS.get(meaning, meaning)

@@ -1,36 +1,201 @@
-"""Decides what each value of a column means, and about which columns an import must ask the user.
+"""Decides what each value of a column means, and about which columns an import must ask the user. Pure.
 
 This concerns the consent of contacts, the status and priority of tickets, and the stage and outcome of deals. A meaning
-comes from the user's answer, from the remembered answer of an earlier import, or from a suggestion (consent_values.py,
-ticket_words.py, deal_words.py). The page has the user confirm every column that may be about consent. The API accepts
-clear suggestions, and asks about the rest. Pure.
+comes from the user's answer, from the remembered answer of an earlier import, or from a suggestion (value_questions.py,
+deal_words.py, deal_words.py). The page has the user confirm every column that may be about consent. The API accepts
+clear suggestions, and asks about the rest.
+
+`doubt_about` decides whether a column of contacts may be about consent, and `consent_suggestions` suggests a meaning
+for each of its values. A suggestion is *clear* if the name and the value allow only one reading. "Email Opt Out: yes"
+is clear. "Newsletter: no" is not: the customer may have refused, or may never have been asked.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import IntEnum
 from functools import cached_property
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
-from threefold_crm.exchange import consent_values, consent_words, deal_words, import_rules, ticket_words
+from threefold_crm.exchange import column_mapping, consent_words, deal_words, import_rules
 from threefold_crm.exchange.column_mapping import CHOSEN, Column
-from threefold_crm.exchange.column_words import folded
-from threefold_crm.exchange.consent_values import Doubt, Suggestion
+from threefold_crm.exchange.column_words import UNKNOWN, folded, terms
+from threefold_crm.exchange.consent_words import Phrase
 from threefold_crm.exchange.import_rules import API_ONLY, CONSENT, OPT_OUTS
 from threefold_crm.exchange.value_counts import DATE, EMPTY, NOTHING, OTHER, Counts, key_of
 from threefold_crm.model import opt_outs
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.opt_outs import LABELS, NO_ADVERTISING, NO_CALLS, NO_CONTACT
 
-MEANINGS: Final = {CONSENT: consent_values.MEANINGS, **ticket_words.MEANINGS, **deal_words.MEANINGS}  # labels by topic
-_TOPICS: Final = ticket_words.TOPICS | deal_words.TOPICS
+_NEITHER: Final = f"{NO_ADVERTISING},{NO_CALLS}"
+# A meaning lists the fields that it sets.
+CONSENT_MEANINGS: Final = {
+    NOTHING: "Nothing",
+    "consent_mail": "Consents to mail",
+    "consent_phone": "Consents to calls",
+    NO_ADVERTISING: LABELS[NO_ADVERTISING],
+    NO_CALLS: LABELS[NO_CALLS],
+    _NEITHER: "No advertising, no calls",
+    NO_CONTACT: "Do not contact at all",
+}
+# The meanings of yes and of no in a column that is mapped to one of these fields.
+_OF_FIELD: Final = {
+    **{name: (name, NOTHING) for name in LABELS},
+    "opt_out_note": (NO_CONTACT, NOTHING),
+    "subscribed": ("consent_mail", f"{NO_CONTACT},{NO_ADVERTISING}"),
+    "may_call": ("consent_phone", f"{NO_CONTACT},{NO_CALLS}"),
+}
+# A column of yes and no with an unknown name can hold opt-outs. These names are known not to.
+_HARMLESS: Final = re.compile(
+    "vip|a[ck]tiv|actif|verif|valid|confirm|convert|archiv|favou?rit|star|premium|member|mitglied|paid|tax|vat|supplier"
+    "|vendor|lieferant|decision|key|portal|admin|shared|important|qualif|primary|bounc|modify|note|office"
+)
+
+MEANINGS: Final = {
+    CONSENT: CONSENT_MEANINGS,
+    **deal_words.TICKET_MEANINGS,
+    **deal_words.DEAL_MEANINGS,
+}  # labels by topic
+_TOPICS: Final = deal_words.TICKET_TOPICS | deal_words.DEAL_TOPICS
 _FEW: Final = 12  # values of a column that the page offers although nothing points to consent
 _MAX_OFFERED: Final = 60  # such columns
 _MAY_BE_CONSENT: Final = "The column may be about consent."
 Answers = Mapping[str, Mapping[str, str]]  # the position of a column, as text: the key of a value: its meaning
 Basis = Literal["answer", "remembered", "clear", "suggestion", ""]
+
+
+class Doubt(IntEnum):
+    """How likely it is that a column is about consent."""
+
+    NONE = 0
+    SLIGHT = 1  # the page asks; the API leaves the column out
+    REAL = 2  # the page asks; the API asks unless all suggestions are clear
+
+
+class Suggestion(NamedTuple):
+    """The suggested meaning of a value in a consent column. ``meaning`` is empty if there is no suggestion."""
+
+    meaning: str
+    is_clear: bool
+
+
+_NO_SUGGESTION: Final = Suggestion("", is_clear=False)
+_CLEARLY_NOTHING: Final = Suggestion(NOTHING, is_clear=True)
+
+
+def doubt_about(name: str, values: Sequence[str], source: str) -> Doubt:
+    """Judge a column that no field takes. ``source``: the program that wrote the file, if it is known."""
+    filled = [value for value in values if value != EMPTY]
+    if any(map(_refusals, filled)):
+        return Doubt.REAL
+    if not filled:
+        return Doubt.NONE
+    phrase, answers = consent_words.phrase_of(name), list(filter(consent_words.is_answer, filled))
+    if phrase and _is_about_consent(phrase, filled, has_answers=bool(answers)):
+        return Doubt.REAL
+    if answers == filled and column_mapping.is_unknown(name):
+        is_known = source not in ("", "Threefold") or UNKNOWN not in terms(name) or _HARMLESS.search(folded(name))
+        return Doubt.SLIGHT if is_known or all(map(str.isdigit, filled)) else Doubt.REAL
+    is_status = "status" in terms(name) or terms(name) == {"marketing"}
+    return Doubt.SLIGHT if is_status and not {DATE, OTHER} & set(filled) else Doubt.NONE
+
+
+def _is_about_consent(phrase: Phrase, filled: Sequence[str], *, has_answers: bool) -> bool:
+    """Whether a column whose name has a word for consent, refusal or a channel is about consent."""
+    if phrase.has_stem or (phrase.refuses and phrase.is_plain):
+        return phrase.refuses or has_answers or OTHER not in filled
+    if any(map(consent_words.is_denial, filled)) or (phrase.refuses and DATE in filled):
+        return True
+    names_channel = phrase.is_plain or phrase.refuses or phrase.opt_out == NO_ADVERTISING
+    return (has_answers and names_channel) or (phrase.is_plain and any(map(consent_words.is_consent, filled)))
+
+
+def _refusals(value: str) -> list[Phrase]:
+    return list(filter(None, map(consent_words.refusal_in, consent_words.entries_of(value))))
+
+
+def consent_suggestions(name: str, field: str, values: Sequence[str]) -> list[Suggestion]:
+    """Suggest a meaning for each value of a column. ``field``: the field that the column is mapped to."""
+    keys = {value.lower() for value in values}
+    is_french = {"o", "n"} <= keys and "x" not in keys  # with N, O is "oui"; with X, it can be an empty box
+    values = ["oui" if is_french and value.lower() == "o" else value for value in values]
+    if field in _OF_FIELD:
+        return [_in_field(field, value) for value in values]
+    phrase = consent_words.phrase_of(name)
+    if (
+        phrase is None and not any(map(_refusals, values)) and all(map(consent_words.is_answer, values))
+    ):  # only the user knows
+        return [_CLEARLY_NOTHING if value == EMPTY else _NO_SUGGESTION for value in values]
+    return [_under_name(phrase, value) for value in values]
+
+
+def _in_field(field: str, value: str) -> Suggestion:
+    """Read a value of a column whose field says what yes and no mean."""
+    if value == EMPTY:
+        return _CLEARLY_NOTHING
+    yes, no = _OF_FIELD[field]
+    is_consent_field = no != NOTHING
+    if (agrees := _agreement(value)) is not None:
+        return Suggestion(yes if agrees == is_consent_field else no, is_clear=True)
+    answer = consent_words.yes_no(value)
+    if answer is None and (value == DATE or field == "opt_out_note"):
+        answer = True
+    return _NO_SUGGESTION if answer is None else Suggestion(yes if answer else no, is_clear=True)
+
+
+def _agreement(value: str) -> bool | None:
+    """Read a value that means the same under any name, such as "Allow" or "unsubscribed"."""
+    if _refusals(value):
+        return False
+    return True if consent_words.is_consent(value) else consent_words.allowed(value)
+
+
+def _under_name(phrase: Phrase | None, value: str) -> Suggestion:
+    if refusals := _refusals(value):
+        return _of_refusals(refusals, phrase)
+    if consent_words.is_denial(value):
+        return _NO_SUGGESTION
+    if phrase is None or value == EMPTY:
+        return _CLEARLY_NOTHING
+    agrees = _agreement(value)
+    if agrees is None and (answer := True if value == DATE else consent_words.yes_no(value)) is not None:
+        if not phrase.is_plain:  # a further word can reverse the name, except the no to "Do not text"
+            return _CLEARLY_NOTHING if phrase.is_order and not answer else _NO_SUGGESTION
+        agrees = answer != phrase.refuses
+    if agrees is None:  # such as "Verified" under "Email status"
+        return (
+            _NO_SUGGESTION
+            if phrase.has_stem or phrase.refuses or phrase.opt_out == NO_ADVERTISING
+            else _CLEARLY_NOTHING
+        )
+    return _of_agreement(phrase, value) if agrees else _of_disagreement(phrase, value)
+
+
+def _of_refusals(refusals: Sequence[Phrase], of_name: Phrase | None) -> Suggestion:
+    """The channel comes from the value ("do not call"), or else from the name ("Newsletter: unsubscribed")."""
+    if of_name and not of_name.is_plain:  # such as "SMS status"
+        return _NO_SUGGESTION
+    opt_outs = {each.opt_out or (of_name.opt_out if of_name else "") or NO_CONTACT for each in refusals}
+    meaning = NO_CONTACT if NO_CONTACT in opt_outs else ",".join(sorted(opt_outs))
+    is_vague = any(each.is_vague or not each.is_plain for each in refusals)
+    return Suggestion(meaning, not is_vague)
+
+
+def _of_agreement(phrase: Phrase, value: str) -> Suggestion:
+    if phrase.refuses or value == DATE or consent_words.allowed(value):  # the absence of a refusal is no consent
+        return _CLEARLY_NOTHING
+    consent = "consent_phone" if phrase.opt_out == NO_CALLS else "consent_mail"
+    return Suggestion(consent, is_clear=True) if phrase.is_plain else _NO_SUGGESTION
+
+
+def _of_disagreement(phrase: Phrase, value: str) -> Suggestion:
+    if phrase.refuses or consent_words.allowed(value) is False:
+        return Suggestion(phrase.opt_out or NO_CONTACT, phrase.is_plain and not phrase.is_vague)
+    return Suggestion(NO_CALLS if phrase.opt_out == NO_CALLS else NO_ADVERTISING, is_clear=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,7 +274,7 @@ def _doubt(survey: Survey, at: int) -> Doubt:
     is_own = survey.source == "Threefold" and name in (*opt_outs.LABELS, *opt_outs.SOURCE_FIELDS.values())
     if is_own or not any(values) or (not column.field and column.reason == CHOSEN):
         return Doubt.NONE
-    return Doubt.REAL if column.field else consent_values.doubt_about(name, values, survey.source)
+    return Doubt.REAL if column.field else doubt_about(name, values, survey.source)
 
 
 def value_columns(survey: Survey) -> list[ValueColumn]:
@@ -131,12 +296,12 @@ def _topics(survey: Survey) -> Iterator[tuple[int, str]]:
     for at, column in enumerate(survey.columns):
         if survey.kind == "contacts" and column.field in ("", *OPT_OUTS) and not column.question:
             yield at, CONSENT
-        elif survey.kind == "queries" and column.field in ticket_words.TOPICS:
-            yield at, ticket_words.TOPICS[column.field]
-        elif column.field in deal_words.TOPICS:
+        elif survey.kind == "queries" and column.field in deal_words.TICKET_TOPICS:
+            yield at, deal_words.TICKET_TOPICS[column.field]
+        elif column.field in deal_words.DEAL_TOPICS:
             is_free_text = column.field == "outcome" and deal_words.is_lost_reason(survey.header[at])
             if not is_free_text:
-                yield at, deal_words.TOPICS[column.field]
+                yield at, deal_words.DEAL_TOPICS[column.field]
 
 
 def _value_column(survey: Survey, at: int, topic: str) -> ValueColumn:
@@ -149,7 +314,7 @@ def _consent_column(survey: Survey, at: int) -> ValueColumn:
     counts, target, doubt = survey.counts[at], survey.columns[at].field, _doubt(survey, at)
     suggested = [Suggestion(NOTHING, is_clear=True)] * len(counts)
     if target:
-        suggested = consent_values.suggestions(survey.header[at], target, [value for value, _ in counts])
+        suggested = consent_suggestions(survey.header[at], target, [value for value, _ in counts])
     values = [_resolved(survey, at, counted, each) for counted, each in zip(counts, suggested, strict=True)]
     is_asked = doubt is Doubt.REAL or (doubt is Doubt.SLIGHT and survey.confirms_all)
     if survey.confirms_all:
@@ -164,7 +329,7 @@ def _ticket_column(survey: Survey, at: int, topic: str) -> ValueColumn:
     is_detail = survey.columns[at].field == "reason" and any(each.field == "status" for each in survey.columns)
     values = []
     for value, many in survey.counts[at]:
-        meaning = ticket_words.suggestion(topic, value, survey.source) or (NOTHING if is_detail else "")
+        meaning = deal_words.ticket_suggestion(topic, value, survey.source) or (NOTHING if is_detail else "")
         if value != EMPTY:
             values.append(_resolved(survey, at, (value, many), Suggestion(meaning, is_clear=bool(meaning))))
     label = import_rules.column_label(survey.header, at)
@@ -175,8 +340,8 @@ def _deal_column(survey: Survey, at: int, topic: str) -> ValueColumn:
     values = []
     for value, many in survey.counts[at]:
         if value != EMPTY:
-            known = deal_words.known(survey.columns[at].field, survey.header[at], value)
-            suggestion = Suggestion(known or deal_words.likely(value), is_clear=bool(known))
+            known = deal_words.known_deal_meaning(survey.columns[at].field, survey.header[at], value)
+            suggestion = Suggestion(known or deal_words.likely_deal_meaning(value), is_clear=bool(known))
             values.append(_resolved(survey, at, (value, many), suggestion))
     needs_answer = any(each.basis in ("suggestion", "") for each in values)
     return ValueColumn(at, import_rules.column_label(survey.header, at), topic, bool(values), needs_answer, values)
@@ -235,7 +400,7 @@ def to_remember(survey: Survey) -> dict[bytes, str]:
         was_asked = (
             survey.confirms_all
             and survey.columns[column.at] == Column("", CHOSEN)
-            and consent_values.doubt_about(survey.header[column.at], values, survey.source) is not Doubt.NONE
+            and doubt_about(survey.header[column.at], values, survey.source) is not Doubt.NONE
         )
         for each in column.values:
             if was_asked or (column.is_asked and each.basis == "answer"):

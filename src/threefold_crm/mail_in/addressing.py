@@ -2,24 +2,102 @@
 
 Any sender can write any Reply-To. So Reply-To can name the customer of a new case, but it gives its sender nothing: no
 answer, no address in Cc, and no voice in a case that another sender opened.
+
+An employee's message that belongs to no case speaks for the author of the message that it forwards.
+
+A forward can also come from a mailbox of the company that is no employee's, such as sales@ beside the CRM's support@.
+The domain of a public mail provider says nothing about the owner of an address. In doubt the forward is set aside:
+either guess could show one person's words to another.
 """
 
 from __future__ import annotations
 
+import asyncio
+import re
 from collections.abc import Collection
 from dataclasses import replace
+from enum import Enum, auto
 from typing import Final
 
-from threefold_crm.mail_in import deleted_senders, mime, screening, senders, shared_mailboxes
+from threefold_crm.mail_in import bounces, forwards, lists, mime, quotes, senders
+from threefold_crm.mail_in import mime as people
+from threefold_crm.mail_in.bounces import Category, Finding
+from threefold_crm.mail_in.mime import Person
 from threefold_crm.mail_in.parser import Mail
-from threefold_crm.mail_in.people import Person
-from threefold_crm.mail_in.screening import Category
 from threefold_crm.mail_out import copies
 from threefold_crm.mail_out.threads import CaseKey
+from threefold_crm.model.errors import Invalid
 from threefold_crm.request_context import Row, Tx
+
+_FUNCTION_OR_SEPARATOR: Final = re.compile(r"support|service|help|desk|info|contact|office|customer|team|mail|[\W\d_]")
+_MIN_NAME_LENGTH: Final = 4
 
 _DELIVERY_HEADERS: Final = ("delivered-to", "x-original-to", "envelope-to", "resent-from")
 _MIN_FORM_USERS: Final = 2  # a known contact that has named this many other people in Reply-To is a form
+
+_NO_FORWARD: Final = Finding(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")
+_UNCLEAR: Final = Finding(
+    Category.EMPLOYEE, "An employee forwarded this message, and it is unclear who the customer is."
+)
+UNCLEAR_MAILBOX: Final = Finding(
+    Category.EMPLOYEE,
+    "A mailbox that may be the company's forwarded this message, and it is unclear who the customer is.",
+)
+
+
+class Forwarder(Enum):
+    """Whose mailbox has forwarded a message."""
+
+    COMPANY = auto()
+    UNCLEAR = auto()
+
+
+async def forwarder_of(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Forwarder | None:
+    """Judge the sender of a forward. Returns None for another message, and for an employee's or a customer's."""
+    if mail.bounce or mail.mailer or bounces.is_own_address(mail.sender, own_addresses):
+        return None
+    forwarder = await _owner_of(tx, mail.sender, own_addresses)
+    if forwarder is None:
+        return None
+    has_subject = bool(quotes.FORWARD_SUBJECT.match(mail.subject))
+    if bounces.is_from_own_site(mail.sender, mail.reply_to, own_addresses):  # this can be a contact form
+        if not has_subject:
+            originals = await asyncio.to_thread(forwards.originals, mail)
+            return forwarder if any(each.sender == mail.reply_to for each in originals) else None
+        names_author = mail.reply_to in await asyncio.to_thread(forwards.authors, mail)
+        return forwarder if names_author else Forwarder.UNCLEAR
+    if has_subject or await asyncio.to_thread(forwards.has_message, mail):
+        return forwarder
+    return Forwarder.UNCLEAR if await asyncio.to_thread(_quotes_outsider, mail, own_addresses) else None
+
+
+def _quotes_outsider(mail: Mail, own_addresses: Collection[str]) -> bool:
+    """Decide whether the text contains the message of a person outside the company."""
+    ours = [mail.sender, *own_addresses]
+    others = (each for each in forwards.quoted_authors(mail) if not bounces.is_own_address(each, ours))
+    return any(not lists.is_within(lists.domain_of(each), map(lists.domain_of, ours)) for each in others)
+
+
+async def _owner_of(tx: Tx, address: str, own_addresses: Collection[str]) -> Forwarder | None:
+    domain = lists.domain_of(address)
+    is_inside = lists.is_within(domain, map(lists.domain_of, own_addresses))
+    is_near = lists.is_within(domain, await senders.staff_domains(tx.connection))
+    if not (is_inside or is_near or _has_company_name(address, own_addresses)):
+        return None
+    contacts = await senders.contacts_of(tx, address)
+    if await senders.employee_name(tx.connection, address) or await senders.has_login(tx.connection, contacts):
+        return None
+    if contacts and await senders.is_confirmed(tx.connection, contacts[0]):
+        return Forwarder.UNCLEAR if is_inside else None  # the customers of an internal help desk are colleagues
+    return Forwarder.COMPANY if is_inside else Forwarder.UNCLEAR
+
+
+def _has_company_name(address: str, own_addresses: Collection[str]) -> bool:
+    """Decide whether an address at a public provider resembles the CRM's there, as acme.sales does acme.support."""
+    mailbox, _, domain = address.partition("@")
+    ours = (each.lower().partition("@")[0] for each in own_addresses if lists.is_public(lists.domain_of(each)))
+    names = {word for each in ours for word in _FUNCTION_OR_SEPARATOR.split(each) if len(word) >= _MIN_NAME_LENGTH}
+    return lists.is_public(domain) and any(name in mailbox for name in names)
 
 
 async def attribute(tx: Tx, mail: Mail, key: CaseKey | None, own: Collection[str]) -> tuple[Mail, CaseKey | None]:
@@ -51,7 +129,7 @@ def others(mail: Mail, own: Collection[str]) -> tuple[list[str], list[str]]:
 
     def without_ours(people: tuple[Person, ...]) -> list[str]:
         addresses = dict.fromkeys(each.address for each in people if each.address not in (mail.sender, mail.mailer))
-        return [each for each in addresses if not screening.is_own_address(each, ours)]
+        return [each for each in addresses if not bounces.is_own_address(each, ours)]
 
     recipients = mail.to + mail.cc
     return without_ours(mail.reply_to_all), without_ours(recipients) if len(recipients) > 1 else []
@@ -60,7 +138,7 @@ def others(mail: Mail, own: Collection[str]) -> tuple[list[str], list[str]]:
 def of_people(mail: Mail, own: Collection[str]) -> list[str]:
     """The addresses in the source of a message, without the CRM's and the list's. An erasure searches them."""
     ours = {*own, mail.via.address} if mail.via else own
-    return [each for each in mail.addresses if not screening.is_own_address(each, ours)]
+    return [each for each in mail.addresses if not bounces.is_own_address(each, ours)]
 
 
 async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> None:
@@ -74,7 +152,7 @@ async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> No
     addresses = {
         each: is_trusted and each not in doubtful and not await senders.employee_name(tx.connection, each)
         for each in (*reply_to, *recipients)
-        if not screening.is_no_reply(each)
+        if not bounces.is_no_reply(each)
     }
     if addresses:
         await copies.add_received(tx, case, addresses)
@@ -92,20 +170,20 @@ def _possible_aliases(mail: Mail, own: Collection[str]) -> set[str]:
     """The recipients that may lead back to the CRM: those of its domain, and all of To if none is known to be its."""
     ours, domains = _ours(mail, own), {_domain(each) for each in own} - {_domain(mail.sender)}
     recipients = {each.address for each in mail.to + mail.cc}
-    found = {each for each in recipients if _domain(each) in domains or screening.is_own_address(each, ours)}
+    found = {each for each in recipients if _domain(each) in domains or bounces.is_own_address(each, ours)}
     return found or {each.address for each in mail.to}
 
 
 async def _is_from_form(tx: Tx, mail: Mail, own: Collection[str]) -> bool:
     """Whether a program sent the message for the person in Reply-To, as the contact form of a web site does."""
-    is_own = screening.is_own_address(mail.sender, own)
+    is_own = bounces.is_own_address(mail.sender, own)
     if not is_own and await senders.employee_name(tx.connection, mail.sender):
         return False
-    if mail.shared_mailbox or await shared_mailboxes.forwarder_of(tx, mail, own):
+    if mail.shared_mailbox or await forwarder_of(tx, mail, own):
         return False
-    if screening.is_own_address(mail.reply_to, own) or screening.is_no_reply(mail.reply_to):
+    if bounces.is_own_address(mail.reply_to, own) or bounces.is_no_reply(mail.reply_to):
         return False
-    if is_own or screening.is_from_own_site(mail.sender, mail.reply_to, own):
+    if is_own or bounces.is_from_own_site(mail.sender, mail.reply_to, own):
         return not mail.references
     if (
         _domain(mail.sender) == _domain(mail.reply_to)
@@ -121,7 +199,7 @@ async def _is_from_form(tx: Tx, mail: Mail, own: Collection[str]) -> bool:
 async def _is_known_person(tx: Tx, mail: Mail) -> bool:
     """A form's mailer can be a contact too. It is told from a person by its earlier messages."""
     contacts = await senders.contacts_of(tx, mail.sender)
-    if deleted := await deleted_senders.contact_of(tx, mail.sender):
+    if deleted := await senders.deleted_contact_of(tx, mail.sender):
         contacts = [deleted]
     if not contacts:
         return False
@@ -139,3 +217,42 @@ def _domain(address: str) -> str:
 
 _OPENER: Final = "SELECT sender, mailer, reply_to FROM crm.incoming_mail WHERE record_id = %s AND outcome = 'issue'"
 _EARLIER: Final = "SELECT reply_to FROM crm.incoming_mail WHERE sender = %s ORDER BY arrived_at DESC LIMIT 20"
+
+
+async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mail | Finding:
+    """The customer's message within the employee's, or why the employee's message is set aside."""
+    found = await asyncio.to_thread(forwards.originals, mail)
+    domains = {lists.domain_of(each) for each in (mail.sender, *own_addresses)}
+    for original in found:
+        if original.sender == mail.sender or not await _can_be_customer(tx, original.sender, own_addresses):
+            continue
+        # An unknown address in, above or below the company's domain can be a colleague's.
+        is_inside = lists.is_within(lists.domain_of(original.sender), domains)
+        if not is_inside or await senders.contacts_of(tx, original.sender):
+            return original
+    return _UNCLEAR if found or quotes.FORWARD_SUBJECT.match(mail.subject) else _NO_FORWARD
+
+
+async def forward_for_customer(tx: Tx, mail: Mail, address: str, own_addresses: Collection[str]) -> Mail:
+    """The message for the customer that an employee has entered; without one, its original. Raises Invalid."""
+    if not address.strip() and isinstance(original := await as_original(tx, mail, own_addresses), Mail):
+        return original
+    customer = people.person_in_text(address)
+    if not await _can_be_customer(tx, customer.address, own_addresses):
+        problem = "is invalid" if address.strip() else "is required"
+        problem = "is that of an employee, a program or the CRM" if customer.address else problem
+        raise Invalid(
+            f"the customer's address {problem}", {"customer": problem}, hint="enter the address that gets the answers"
+        )
+    if customer.address == mail.sender:  # the mailbox is a customer's after all
+        return replace(mail, shared_mailbox="")
+    found = await asyncio.to_thread(forwards.originals, mail)
+    same = (each for each in found if each.sender == customer.address)
+    return next(same, None) or forwards.without_original(mail, customer)
+
+
+async def _can_be_customer(tx: Tx, address: str, own_addresses: Collection[str]) -> bool:
+    is_program = bounces.is_no_reply(address) or bounces.DAEMON.match(address)
+    if not address or is_program or bounces.is_own_address(address, own_addresses):
+        return False
+    return not await senders.employee_name(tx.connection, address)

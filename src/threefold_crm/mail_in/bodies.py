@@ -1,17 +1,36 @@
-"""Collects the text and the files of a message from its parts. Pure."""
+"""Collects the text and the files of a message from its parts. Pure.
+
+The content of a signed message is taken out: S/MIME (RFC 5652) and PGP (RFC 4880). No signature is checked.
+"""
 
 from __future__ import annotations
 
 import hashlib
 import mimetypes
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from html import escape
+from itertools import takewhile
 from typing import Final
 
-from threefold_crm.mail_in import charsets, html_text, mime, signed, tnef, transfer
+from threefold_crm.mail_in import charsets, html_text, mime, tnef
 from threefold_crm.mail_in.mime import Budget, Part
+
+_SIGNED_DATA: Final = bytes.fromhex("2a864886f70d010702")
+_ENVELOPED_DATA: Final = (bytes.fromhex("2a864886f70d010703"), bytes.fromhex("2a864886f70d0109100117"))
+_DATA: Final = bytes.fromhex("2a864886f70d010701")
+_OCTETS, _IDENTIFIER, _CONSTRUCTED, _CONTENT = 0x04, 0x06, 0x20, 0xA0
+_UNTIL_ARMOR: Final = r"(?>(?!-----(?:BEGIN|END) PGP).*+\n)*+"
+_CLEAR_SIGNED: Final = re.compile(
+    rf"^-----BEGIN PGP SIGNED MESSAGE----- *\n(?>Hash:.*\n)*+ *\n({_UNTIL_ARMOR})"
+    rf"-----BEGIN PGP SIGNATURE----- *\n{_UNTIL_ARMOR}-----END PGP SIGNATURE-----",
+    re.MULTILINE,
+)
+PGP_MESSAGE: Final = re.compile(
+    rf"^-----BEGIN PGP MESSAGE----- *\n{_UNTIL_ARMOR}-----END PGP MESSAGE-----", re.MULTILINE
+)
 
 _MAX_CONVERTED_SIZE: Final = 2 * 2**20  # a larger text is kept as a file, and only its start is converted
 _MAX_CONVERTED_TAGS: Final = 60_000
@@ -36,6 +55,42 @@ _DEFAULT_NAMES: Final = {
     **dict.fromkeys(_SIGNATURES, "smime.p7s"),
 }
 _NOTES: Final = {"multipart/encrypted": [_ENCRYPTED_NOTE], "multipart/signed": [_SIGNED_NOTE]}
+
+
+def without_pgp_signatures(text: str) -> str:
+    return _CLEAR_SIGNED.sub(lambda found: re.sub(r"(?m)^- ", "", found[1]), text)
+
+
+def is_signed(data: bytes) -> bool:
+    return _SIGNED_DATA in data[:20]
+
+
+def is_encrypted(data: bytes) -> bool:
+    return any(each in data[:20] for each in _ENVELOPED_DATA)
+
+
+def signed_content(data: bytes, budget: Budget) -> bytes:
+    """The message in SignedData, which can come in many pieces. Raises ValueError."""
+    elements = _elements(data, budget)
+    if is_signed(data) and (_IDENTIFIER, _DATA) in elements and next(elements, None) == (_CONTENT, b""):
+        pieces = takewhile(lambda each: each[0] & ~_CONSTRUCTED == _OCTETS, elements)
+        if content := b"".join(value for _, value in pieces):
+            return content
+    raise ValueError("no signed content")
+
+
+def _elements(data: bytes, budget: Budget) -> Iterator[tuple[int, bytes]]:
+    """The tags and values of BER in their order. A constructed element has no value: its members follow it."""
+    at = 0
+    while True:
+        budget.spend("fields")
+        tag, length = data[at : at + 2]  # raises at the end, which is never the end of the content
+        at += 2
+        if length >= 0x80:
+            length, at = int.from_bytes(data[at : at + length - 0x80]), at + length - 0x80
+        length = 0 if tag & _CONSTRUCTED else length
+        yield tag, data[at : at + length]
+        at += length
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,7 +234,7 @@ def _text_of(part: Part, budget: Budget, level: int) -> Content:
     def take_file(found: re.Match[bytes]) -> bytes:
         budget.spend("parts")
         try:
-            file = File(charsets.header_text(found[1].decode("latin-1"), label), "", transfer.uudecode(found[2]))
+            file = File(charsets.header_text(found[1].decode("latin-1"), label), "", mime.uudecode(found[2]))
         except ValueError:
             return found[0]
         content.add(_opened(file, budget, level))
@@ -189,7 +244,7 @@ def _text_of(part: Part, budget: Budget, level: int) -> Content:
         """A picture within the HTML does not count for the size of the text."""
         content_id = hashlib.sha256(found[1]).hexdigest()[:16]
         with suppress(ValueError):
-            content.pictures[content_id] = transfer.decode(found[1], "base64")
+            content.pictures[content_id] = mime.decode_transfer(found[1], "base64")
         return f"cid:{content_id}".encode()
 
     html = ""
@@ -201,7 +256,7 @@ def _text_of(part: Part, budget: Budget, level: int) -> Content:
         text = charsets.clean(html_text.to_text(html))
         content.has_html = len(data) <= limit and bool(text.strip() or "<img" in html.lower())
     else:
-        data = transfer.UUENCODED_FILE.sub(take_file, part.content)
+        data = mime.UUENCODED_FILE.sub(take_file, part.content)
         text = _decoded(File("original-text.txt", "text/plain", data), label, content, data, _MAX_CONVERTED_SIZE)
         if part.parameter("format").lower() == "flowed":
             text = unflow(text, delete_space=part.parameter("delsp").lower() == "yes")
@@ -235,11 +290,11 @@ def _decoded(source: File, label: str, content: Content, data: bytes, limit: int
 
 
 def _without_pgp(text: str, content: Content) -> str:
-    if (unsigned := signed.without_pgp_signatures(text)) != text:
+    if (unsigned := without_pgp_signatures(text)) != text:
         content.notes.append(_SIGNED_NOTE)
-    if encrypted := "\n".join(signed.PGP_MESSAGE.findall(unsigned)):
+    if encrypted := "\n".join(PGP_MESSAGE.findall(unsigned)):
         content.add(Content(files=[File("encrypted.asc", "text/plain", encrypted.encode())], notes=[_ENCRYPTED_NOTE]))
-    return signed.PGP_MESSAGE.sub("", unsigned)
+    return PGP_MESSAGE.sub("", unsigned)
 
 
 def _file_of(part: Part, budget: Budget, level: int) -> Content:
@@ -247,7 +302,7 @@ def _file_of(part: Part, budget: Budget, level: int) -> Content:
     if media_type in ("message/rfc822", "message/global"):
         name = name or charsets.header_text(mime.read_headers(data).header("subject"))[:150] or "message"
         name = name.replace("/", "-").replace("\\", "-").removesuffix(".eml") + ".eml"
-    elif "enveloped" in part.parameter("smime-type").lower() and data and not signed.is_signed(data):
+    elif "enveloped" in part.parameter("smime-type").lower() and data and not is_signed(data):
         return Content(files=[File(name or _SMIME_NAME, media_type, data)], notes=[_ENCRYPTED_NOTE])
     elif media_type.endswith("pkcs7-mime") and not (name and (part.depth or name.count(".") > 1)):
         name = _SMIME_NAME  # invoice.pdf.p7m is a file like any other
@@ -278,12 +333,10 @@ def _opened(file: File, budget: Budget, level: int) -> Content:
 
 
 def _from_smime(file: File, budget: Budget, level: int) -> Content:
-    if signed.is_encrypted(file.data):
+    if is_encrypted(file.data):
         return Content(files=[file], notes=[_ENCRYPTED_NOTE])
     is_mime = file.media_type == "multipart/signed"  # as Outlook packs it in winmail.dat
-    content = content_of(
-        mime.read(file.data if is_mime else signed.content_of(file.data, budget), budget), budget, level
-    )
+    content = content_of(mime.read(file.data if is_mime else signed_content(file.data, budget), budget), budget, level)
     content.notes.append(_SIGNED_NOTE)
     return content
 

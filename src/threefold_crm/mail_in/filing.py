@@ -22,23 +22,11 @@ import psycopg
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.clocks import case_clocks, case_states
-from threefold_crm.mail_in import (
-    accepted_lists,
-    addressing,
-    deleted_senders,
-    employee_mail,
-    outreach_replies,
-    parser,
-    returned,
-    screening,
-    senders,
-    shared_mailboxes,
-    stored,
-)
+from threefold_crm.mail_in import accepted_lists, addressing, bounces, parser, returned, senders, stored
+from threefold_crm.mail_in.addressing import Forwarder
 from threefold_crm.mail_in.bodies import File
+from threefold_crm.mail_in.bounces import Category, Finding
 from threefold_crm.mail_in.parser import Mail, Remark
-from threefold_crm.mail_in.screening import Category, Finding
-from threefold_crm.mail_in.shared_mailboxes import Forwarder
 from threefold_crm.mail_out import copies, queue, threads
 from threefold_crm.mail_out.threads import CaseKey
 from threefold_crm.model.errors import Conflict
@@ -151,7 +139,7 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
 
 async def case_of(tx: Tx, mail: Mail) -> CaseKey | None:
     """The case that a message refers to: by In-Reply-To and References, then by a token."""
-    references = [await returned.message_id(tx.connection, mail.bounce)] if mail.bounce else []
+    references = [await returned.returned_message_id(tx.connection, mail.bounce)] if mail.bounce else []
     found = await threads.case_of_messages(tx.connection, [*references, *mail.references])
     return found or await threads.case_of_token(tx.connection, [*mail.recipients, mail.subject])
 
@@ -171,7 +159,7 @@ async def enter(tx: Tx, mail: Mail, key: CaseKey | None, own_addresses: Collecti
     if filed.outcome is not Outcome.NOTE and filed.contact_id == case["contact_id"]:
         await addressing.keep_others(tx, mail, case, own_addresses)
     if filed.record_kind and filed.record_id:
-        await outreach_replies.count_answer(tx, mail, (filed.record_kind, filed.record_id))
+        await returned.count_answer(tx, mail, (filed.record_kind, filed.record_id))
     return filed
 
 
@@ -193,22 +181,22 @@ async def _decide(
     tx: Tx, mail: Mail, key: CaseKey | None, arrived_at: datetime, own_addresses: Collection[str]
 ) -> tuple[Mail, Filed]:
     """Returns the message as it is filed, which for an employee's forward is the original, and the result."""
-    forwarder = await shared_mailboxes.forwarder_of(tx, mail, own_addresses)
+    forwarder = await addressing.forwarder_of(tx, mail, own_addresses)
     if forwarder is Forwarder.COMPANY or (forwarder and not await _lock_case(tx, key)):
         mail = replace(mail, shared_mailbox=mail.sender)
     received = mail
-    finding = await _loop(tx, mail, own_addresses) or await outreach_replies.take_opt_out(tx, mail)
+    finding = await _loop(tx, mail, own_addresses) or await returned.take_opt_out(tx, mail)
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await is_employees_own(tx, mail, key):
-        found = await employee_mail.as_original(tx, mail, own_addresses)
+        found = await addressing.as_original(tx, mail, own_addresses)
         if forwarder is Forwarder.UNCLEAR or (forwarder and isinstance(found, Finding)):
-            found = employee_mail.UNCLEAR_MAILBOX
+            found = addressing.UNCLEAR_MAILBOX
         mail, finding = (found, None) if isinstance(found, Mail) else (mail, found)
     if finding is not None:
         return mail, await _set_aside(tx, mail, finding, key)
-    if deleted := await deleted_senders.contact_of(tx, mail.sender):
+    if deleted := await senders.deleted_contact_of(tx, mail.sender):
         category = Category.DELETED_CUSTOMER
-        return received, Filed(Outcome.SET_ASIDE, contact_id=deleted, category=category, reason=deleted_senders.REASON)
+        return received, Filed(Outcome.SET_ASIDE, contact_id=deleted, category=category, reason=senders.DELETED_SENDER)
     return mail, await enter(tx, mail, key, own_addresses, receipt=await _gets_receipt(tx, mail, arrived_at))
 
 
@@ -217,7 +205,7 @@ async def _loop(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Finding |
         return None
     if await threads.is_own(tx.connection, mail.message_id):
         return Finding(Category.LOOP, "The CRM sent this message, and it came back.")
-    if screening.is_own_address(mail.sender, own_addresses):
+    if bounces.is_own_address(mail.sender, own_addresses):
         return Finding(Category.LOOP, "The sender is the CRM's own address.")
     return None
 
@@ -241,7 +229,7 @@ async def _gets_receipt(tx: Tx, mail: Mail, arrived_at: datetime) -> bool:
 async def _set_aside(tx: Tx, mail: Mail, finding: Finding, key: CaseKey | None) -> Filed:
     bounce = mail.bounce
     if bounce is not None and bounce.failed:
-        await returned.record(tx, bounce, mail.text)
+        await returned.record_bounce(tx, bounce, mail.text)
     contacts = await senders.contacts_of(tx, bounce.recipient if bounce else mail.sender)
     kind, id_ = key or (None, None)
     contact = contacts[0] if contacts else None

@@ -11,10 +11,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold_crm.mail_in import mime, parser, people, quotes, screening
+from threefold_crm.mail_in import bounces, mime, parser, quotes
 from threefold_crm.mail_in.bodies import File
+from threefold_crm.mail_in.mime import Person
 from threefold_crm.mail_in.parser import Mail, Remark
-from threefold_crm.mail_in.people import Person
 
 _FROM: Final = frozenset(
     {"from", "von", "de", "da", "van", "från", "fra", "od", "de la", "lähettäjä", "kimden", "feladó", "expéditeur"}
@@ -153,7 +153,7 @@ def _attached_originals(mail: Mail) -> list[Mail]:
     if (file := attached_in(mail.files)) is None:
         return []
     inner = parser.parse(file.data)
-    if inner.finding is not None and not (inner.via and inner.finding.category is screening.Category.BULK):
+    if inner.finding is not None and not (inner.via and inner.finding.category is bounces.Category.BULK):
         return []
     text = "\n\n".join(filter(None, (mail.text, mail.quoted)))
     others = tuple(each for each in mail.files if each is not file)
@@ -298,14 +298,14 @@ def _are_headers(fields: dict[str, str], *, is_announced: bool) -> bool:
 def _author(fields: dict[str, str]) -> Person:
     """A contact form names the author in Reply-To."""
     author = _person(next((fields[each] for each in fields if each in _FROM), next(iter(fields.values()))))
-    reply_to = people.in_text(next((fields[each] for each in fields if each in _REPLY_TO), ""))
-    return reply_to if reply_to.address and screening.is_no_reply(author.address) else author
+    reply_to = mime.person_in_text(next((fields[each] for each in fields if each in _REPLY_TO), ""))
+    return reply_to if reply_to.address and bounces.is_no_reply(author.address) else author
 
 
 def _person(line: str) -> Person:
     """The author in a line From. Outlook writes "LIST on behalf of AUTHOR"."""
     found = _ON_BEHALF.search(line)
-    return _unless_list(people.in_text(line[found.end() :].strip() if found else line))
+    return _unless_list(mime.person_in_text(line[found.end() :].strip() if found else line))
 
 
 def _unless_list(person: Person) -> Person:

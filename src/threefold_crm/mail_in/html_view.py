@@ -17,10 +17,9 @@ from urllib.parse import unquote
 
 import nh3
 
-from threefold_crm.mail_in import forwards, html_styles, html_text, html_tokens, mime, parser, quotes
-from threefold_crm.mail_in.html_tokens import Kind, Token
-from threefold_crm.mail_in.mime import TooComplex
-from threefold_crm.mail_in.people import Person
+from threefold_crm.mail_in import forwards, html_text, mime, parser, quotes
+from threefold_crm.mail_in.html_text import Kind, Token
+from threefold_crm.mail_in.mime import Person, TooComplex
 from threefold_crm.records import previews
 
 MAX_TOKENS: Final = 60_000  # tags, and texts between them
@@ -112,7 +111,7 @@ def document_of(
         return None
     html = "<br>".join(content.html)
     try:
-        tokens, sheet = _limited(html_tokens.read(html)), html_tokens.style_sheet(html)
+        tokens, sheet = _limited(html_text.read_tokens(html)), html_text.style_sheet(html)
     except TooComplex:
         return None
     pictures, (lines, ends) = _Pictures(content.pictures, preview), html_text.lines_of(tokens, sheet)
@@ -137,8 +136,8 @@ def document_of(
             body += part(end, len(lines)) if end < len(lines) else ""
         else:
             body = part(0, len(lines))
-    rules = (f"{each.selector} {{{_declarations(each.declarations)}}}" for each in html_styles.rules_of(sheet))
-    shown, _ = html_text.lines_of(html_tokens.read(body), sheet)
+    rules = (f"{each.selector} {{{_declarations(each.declarations)}}}" for each in html_text.rules_of(sheet))
+    shown, _ = html_text.lines_of(html_text.read_tokens(body), sheet)
     incomplete = " data-incomplete" if _lacks_words("\n".join(shown), text) else ""
     return (
         f'<!doctype html><html data-remote="{pictures.remote}" data-missing="{pictures.missing}"{incomplete}>'
@@ -161,7 +160,7 @@ def _limited(tokens: Iterator[Token]) -> list[Token]:
     open_sizes, repeated = [0], 0  # at each depth, the size of all open formatting tags
     for token in found:
         if token.kind is Kind.START:
-            is_copied = token.name in html_tokens.FORMATTING or token.name == "a"
+            is_copied = token.name in html_text.FORMATTING or token.name == "a"
             open_sizes.append(open_sizes[-1] + (len(token.source) + _TAG_SIZE if is_copied else 0))
         elif token.kind is Kind.END:
             open_sizes.pop()

@@ -11,9 +11,8 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from threefold_crm.mail_in import mime, people, screening
-from threefold_crm.mail_in.mime import Part
-from threefold_crm.mail_in.people import Person
+from threefold_crm.mail_in import bounces, mime
+from threefold_crm.mail_in.mime import Part, Person
 
 _ID: Final = re.compile(r"<([!-;=?-~]{1,200})>[^<>]*$|^([!-;=?-~]{1,200})$")
 _POSTING_HEADERS: Final = ("list-post", "mailing-list", "x-beenthere")
@@ -56,7 +55,7 @@ class MailingList:
     def belongs_to(self, own_addresses: Collection[str]) -> bool:
         """Whether the list is the company's: in the CRM's domain, or above or below it."""
         if is_public(self.domain):
-            return screening.is_own_address(self.address, own_addresses)
+            return bounces.is_own_address(self.address, own_addresses)
         return any(are_related(self.domain, domain_of(each)) for each in own_addresses)
 
 
@@ -65,7 +64,7 @@ def list_of(headers: Part, sender: Person, label: str) -> MailingList | None:
 
     ``sender`` is the person in From. ``label`` is the character set of the headers.
     """
-    sign = screening.sign_of_list(headers)
+    sign = bounces.sign_of_list(headers)
     if not sign:
         return None
     found = _ID.search(headers.header("list-id").lower()[-300:])
@@ -123,14 +122,14 @@ def _author(headers: Part, sender: Person, label: str) -> Person | None:
     """The author that all headers agree on. A list passes on those that the sender wrote, and adds its own."""
 
     def others(*names: str) -> list[Person]:
-        found = (each for name in names for each in people.all_in(headers, name, label))
+        found = (each for name in names for each in mime.people_in(headers, name, label))
         return [each for each in found if each.address != sender.address]
 
     name = sender.name.rpartition(" via ")[0].strip("\"' ")
     same_name = [each for each in others("reply-to", "cc") if name and name.lower() in _names_of(each)]
     reply_to = others("reply-to") if name and "x-original-sender" not in headers else []
     found = others("x-original-from", "x-original-sender")
-    if not (found and screening.is_no_reply(found[0].address)):  # a contact form names its user in Reply-To
+    if not (found and bounces.is_no_reply(found[0].address)):  # a contact form names its user in Reply-To
         found += same_name + (reply_to if found or not same_name else [])
     return Person(found[0].name or name, found[0].address) if len({each.address for each in found}) == 1 else None
 

@@ -1,19 +1,37 @@
 """Reads the headers and the tree of parts of a message, with limits on both. Pure.
 
 It uses the `compat32` policy of the standard library, which accepts any header. charsets.py decodes the values.
+`people_in` reads the names and addresses in a header.
+
+`decode_transfer` removes transfer encodings, and says when that is not possible. The standard library returns the
+encoded bytes of a damaged part, and drops base64 that follows padding.
 """
 
 from __future__ import annotations
 
+import binascii
 import re
+import string
 from collections import Counter
+from email import utils
 from email.message import Message
 from email.parser import BytesFeedParser
 from email.policy import Compat32
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from threefold_crm.mail_in import charsets, transfer
+from threefold_crm.mail_in import charsets
+
+UUENCODED_FILE: Final = re.compile(
+    rb"^begin [0-7]{3,4} ([^\r\n]{1,200})\r?\n((?>[ -`]{0,90}+\r?\n)++)end\b", re.MULTILINE
+)
+_UNENCODED: Final = re.compile(r"$|[78]bit|binary|none|plain|text|utf8|iso8859|usascii")
+_NOT_BASE64: Final = bytes(set(range(256)) - set(f"{string.ascii_letters}{string.digits}+/=".encode()))
+# Some servers append a footer without regard to the encoding.
+_FOOTER: Final = re.compile(rb"\n(?:--|__|\*\*|\r?\n\S{1,30} \S)")
+_BASE64_LINE: Final = re.compile(rb"^[A-Za-z0-9][A-Za-z0-9+/]{19,}+\r?$", re.MULTILINE)
+_SHORT_LAST_LINE: Final = re.compile(rb".*\n(?>[A-Za-z0-9+/=]{4})++\s*")
+_UU_BEGIN: Final = re.compile(rb"^begin .*", re.MULTILINE)
 
 MAX_DEPTH: Final = 20
 MAX_PARTS: Final = 500
@@ -38,6 +56,61 @@ _EMPTY_LINE: Final = re.compile(rb"\r?\n\r?\n")
 _MESSAGE_ID: Final = re.compile(r"<[!-;=?-~]{1,500}>")
 _BARE_MESSAGE_ID: Final = re.compile(r"[!-;=?-~]{1,250}@[!-;=?-~]{1,250}")
 _ADDRESS: Final = re.compile(r"\b\w[\w.+='%&#-]{0,63}+@(?:[\w-]{1,63}+\.){1,10}[a-z0-9-]{1,63}", re.ASCII)
+
+
+_MAX_LENGTH: Final = 200  # of a name and an address
+_MAX_PEOPLE: Final = 100  # of one header
+ADDRESS: Final = re.compile(r"[^\s@<>\",;:()\[\]\\]{1,64}@(?:[\w-]{1,63}\.){1,10}[\w-]{1,63}")
+# A Python with strict parsing returns no address at all for a malformed header, and `first_person_in` repairs those.
+_LENIENT: Final = {"strict": False} if getattr(utils, "supports_strict_parsing", False) else {}
+# One entry of a list of addresses. Outlook separates them with semicolons.
+_ENTRY: Final = re.compile(r'(?>"(?>\\.|[^"\\]){0,300}+"|\([^()]*+\)|[^,;])++')
+
+
+def decode_transfer(data: bytes, encoding: str) -> bytes:
+    """Remove a transfer encoding, such as base64, from the data of a part.
+
+    Raises ValueError if the encoding is unknown or the data does not fit it.
+    """
+    name = re.sub(r"[\W_]", "", encoding.lower()).removeprefix("x")
+    if name.startswith("base64"):
+        return _base64(_without_footer(data))
+    if name.startswith("quot"):
+        return binascii.a2b_qp(re.sub(rb"=[ \t]++(?=\r?\n)", b"=", data))
+    if name.startswith("uu"):
+        return uudecode(_UU_BEGIN.split(data, 1)[-1].partition(b"\nend")[0])
+    if _UNENCODED.match(name) or data.count(b" ") > len(data) / 10:  # words with a misspelled label
+        return data
+    raise ValueError("unknown transfer encoding")
+
+
+def uudecode(lines: bytes) -> bytes:
+    """The first character of a line gives its length. Some programs add a checksum after that length."""
+    return b"".join(
+        binascii.a2b_uu(line[: 1 + ((line[0] - 32) % 64 * 4 + 2) // 3]) for line in lines.splitlines() if line
+    )
+
+
+def _without_footer(data: bytes) -> bytes:
+    """Words after a greeting are no footer, and neither is more base64 after a damaged line."""
+    body, *footer = _FOOTER.split(data, 1)
+    if not footer or body.rstrip().endswith(b"="):  # padding ends the data
+        return body
+    lines = body.split()
+    is_cut = _SHORT_LAST_LINE.fullmatch(footer[0]) and lines and len(lines[-1]) >= len(lines[0])
+    if is_cut or _BASE64_LINE.search(footer[0]) or not _BASE64_LINE.search(body):
+        raise ValueError("not base64")
+    return body
+
+
+def _base64(data: bytes) -> bytes:
+    digits = data.translate(None, _NOT_BASE64)
+    if sum(len(line.strip()) for line in data.splitlines()) > 1.05 * len(digits):
+        raise ValueError("not base64")
+    decoded = bytearray()
+    for piece in re.finditer(rb"[^=]+", digits):
+        decoded += binascii.a2b_base64(piece[0] + b"==")
+    return bytes(decoded)
 
 
 class TooComplex(ValueError):
@@ -92,7 +165,7 @@ class Part(Message):
     def decoded(self) -> bytes | None:
         """The bytes without the transfer encoding; None if that is unknown or damaged."""
         try:
-            return transfer.decode(self.source, self.header("content-transfer-encoding"))
+            return decode_transfer(self.source, self.header("content-transfer-encoding"))
         except ValueError:
             return None
 
@@ -192,3 +265,45 @@ def _parse(headers: bytes, body: bytes, budget: Budget) -> Part:
     if not isinstance(part, Part):
         raise TypeError(type(part))
     return part
+
+
+class Person(NamedTuple):
+    """A name and an e-mail address from a header. The address is in lower case."""
+
+    name: str
+    address: str
+
+
+def people_in(headers: Part, name: str, label: str) -> tuple[Person, ...]:
+    """Each valid address of a header once. Entries are read singly, so that an invalid one does not hide the others."""
+    people: dict[str, Person] = {}
+    surname = ""  # of "Roth, Hanna <address>" without quotation marks
+    for entry in _ENTRY.findall(",".join(map(str, headers.get_all(name, [])[:5])))[: 2 * _MAX_PEOPLE]:
+        person = first_person_in(surname + entry if "<" in entry else entry, label)
+        surname = "" if "@" in entry or ":" in entry else f"{entry},"
+        if person.address:
+            people.setdefault(person.address, person)
+    return tuple(people.values())[:_MAX_PEOPLE]
+
+
+def first_person_in(header: str, label: str) -> Person:
+    """The name and the address in a header. Words are decoded last, so that a name cannot pose as the address."""
+    try:
+        pairs = utils.getaddresses([header[:1000]], **_LENIENT)
+    except RecursionError:  # nested comments
+        pairs = []
+    in_brackets = re.search(r"<([^<>]*)>[^<>]*$", header) if header.count("<") == 1 else None
+    if in_brackets and len(pairs) != 1:  # a comma or an address in a name without quotation marks
+        pairs = [(header[: in_brackets.start()], in_brackets[1])]
+    for name, address in pairs:
+        decoded = charsets.clean(charsets.decode(address.encode("latin-1", "surrogateescape"))).strip().lower()
+        if ADDRESS.fullmatch(decoded) and len(decoded) <= _MAX_LENGTH:
+            return Person(charsets.header_text(name, label).strip("\"' ")[:_MAX_LENGTH].strip(), decoded)
+    return Person(charsets.header_text(header, label).strip("<> ")[:_MAX_LENGTH].strip(), "")
+
+
+def person_in_text(line: str) -> Person:
+    """The person in a header line that a mail program has written into a text, also with a link after the address."""
+    line = re.sub(r"\[(?:mailto:)?([^\]@]*@[^\]]*)\]", r"<\1>", re.sub(r" ?<mailto:[^<>]*>", "", line[:1000]))
+    line = re.sub(r"<\s*([^<>\s]*)\s*>", r"<\1>", line.replace("*", ""))
+    return first_person_in(line.encode(errors="replace").decode("ascii", "surrogateescape"), "")

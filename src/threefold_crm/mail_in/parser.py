@@ -11,13 +11,11 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from threefold_crm.mail_in import bodies, bounces, charsets, lists, mime, people, quotes, screening
+from threefold_crm.mail_in import bodies, bounces, charsets, lists, mime, quotes
 from threefold_crm.mail_in.bodies import Content, File
-from threefold_crm.mail_in.bounces import Bounce
+from threefold_crm.mail_in.bounces import Bounce, Category, Finding
 from threefold_crm.mail_in.lists import MailingList
-from threefold_crm.mail_in.mime import Part
-from threefold_crm.mail_in.people import Person
-from threefold_crm.mail_in.screening import Category, Finding
+from threefold_crm.mail_in.mime import Part, Person
 
 MAX_FILES_SIZE: Final = 25 * 2**20
 MAX_MESSAGE_SIZE: Final = 40 * 2**20  # base64 makes 25 MiB of files a message of 35 MiB
@@ -117,7 +115,7 @@ def from_author(mail: Mail, own_addresses: Collection[str]) -> Mail:
         return mail
     name, address = mail.author
     domains = {each.lower().rpartition("@")[2] for each in own_addresses if each}
-    if mail.sender.rpartition("@")[2] not in domains and not screening.is_own_address(address, own_addresses):
+    if mail.sender.rpartition("@")[2] not in domains and not bounces.is_own_address(address, own_addresses):
         return mail
     note = "A mailbox rule forwarded this e-mail. The sender is the one that the forwarded message names."
     subject = quotes.FORWARD_SUBJECT.sub("", mail.subject, 1)
@@ -152,16 +150,16 @@ def headers_of(raw: bytes) -> Mail:
     """The message with only what its headers say. If a list has replaced From, the sender is the author."""
     headers = mime.read_headers(raw)
     label = headers.parameter("charset")
-    name, sender = people.first_in(headers.header("from") or headers.header("sender"), label)
-    reply_to_name, reply_to = people.first_in(headers.header("reply-to"), label)
-    reply_to_all = people.all_in(headers, "reply-to", label)
+    name, sender = mime.first_person_in(headers.header("from") or headers.header("sender"), label)
+    reply_to_name, reply_to = mime.first_person_in(headers.header("reply-to"), label)
+    reply_to_all = mime.people_in(headers, "reply-to", label)
     if (via := lists.list_of(headers, Person(name, sender), label)) and (via.author or via.address != sender):
         name, sender = via.author or (name, sender)
         reply_to_all = tuple(each for each in reply_to_all if each.address != via.address)
         reply_to_name, reply_to = reply_to_all[0] if reply_to_all else ("", "")
-    accepts_receipt = screening.accepts_receipt(headers, sender)
+    accepts_receipt = bounces.accepts_receipt(headers, sender)
     mailer = ""
-    if reply_to and screening.is_no_reply(sender):  # the contact form of a web site
+    if reply_to and bounces.is_no_reply(sender):  # the contact form of a web site
         mailer, name, sender = sender, reply_to_name, reply_to
     references = mime.message_ids(headers.header("in-reply-to"))
     references += reversed(mime.message_ids(headers.header("references")))
@@ -177,9 +175,9 @@ def headers_of(raw: bytes) -> Mail:
         reply_to=reply_to,
         reply_to_name=reply_to_name,
         reply_to_all=reply_to_all,
-        to=people.all_in(headers, "to", label),
-        cc=people.all_in(headers, "cc", label),
-        recipients=tuple(dict.fromkeys(people.ADDRESS.findall(charsets.clean(recipients))))[:100],
+        to=mime.people_in(headers, "to", label),
+        cc=mime.people_in(headers, "cc", label),
+        recipients=tuple(dict.fromkeys(mime.ADDRESS.findall(charsets.clean(recipients))))[:100],
         subject=charsets.header_text(headers.header("subject"), label),
         accepts_receipt=accepts_receipt,
         via=via,
@@ -204,7 +202,7 @@ def _author(text: str, files: list[File]) -> Person | None:
     """The sender of a forwarded message, which is the text or an attachment."""
     attached = (mime.read_headers(each.data) for each in files if each.media_type == "message/rfc822")
     line, header = quotes.forwarded_author(text), next((each.header("from") for each in attached), "")
-    person = people.in_text(line) if line else people.first_in(header, "")
+    person = mime.person_in_text(line) if line else mime.first_person_in(header, "")
     return person if person.address else None
 
 
@@ -214,13 +212,11 @@ def _with_content(mail: Mail) -> Mail:
     content = bodies.content_of(message, budget)
     body = content.text
     bounce = bounces.bounce_of(
-        message, mail.subject, body, is_automatic_reply=screening.is_automatic_subject(mail.subject)
+        message, mail.subject, body, is_automatic_reply=bounces.is_automatic_subject(mail.subject)
     )
-    if screening.is_forward_by_rule(message, mail.sender, mail.subject):
+    if bounces.is_forward_by_rule(message, mail.sender, mail.subject):
         mail = replace(mail, author=_author(body, content.files), accepts_receipt=False)
-    finding = screening.finding_of(
-        message, mail.sender, mail.subject, bounce, mail.author.address if mail.author else ""
-    )
+    finding = bounces.finding_of(message, mail.sender, mail.subject, bounce, mail.author.address if mail.author else "")
     whole = body if len(mail.subject) <= MAX_LINE_LENGTH else f"{mail.subject}\n\n{body}".rstrip()
     text, quoted = quotes.split(whole, mail.subject, has_references=bool(mail.references), to=mail.to + mail.cc)
     is_too_large = sum(len(each.data) for each in content.files) > MAX_FILES_SIZE

@@ -1,4 +1,8 @@
-"""Finds the message that a bounce returns, also if a relay has replaced its Message-ID, and records the bounce."""
+"""Connects a received message to the sent e-mail that it returns or answers.
+
+The message that a bounce returns is found also if a relay has replaced its Message-ID, and the bounce is recorded. A
+reply to outreach counts as an answer, or as an opt-out.
+"""
 
 from __future__ import annotations
 
@@ -7,8 +11,10 @@ from datetime import UTC, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Final
 
-from threefold_crm.mail_in.bounces import Bounce
-from threefold_crm.mail_out import compose, identifiers, queue, refusals, rules, transitions
+from threefold_crm.mail_in.bounces import Bounce, Category, Finding
+from threefold_crm.mail_in.parser import Mail
+from threefold_crm.mail_out import compose, identifiers, outreach_mail, queue, refusals, transitions
+from threefold_crm.mail_out.threads import CaseKey
 from threefold_crm.request_context import Connection, Row, Tx
 
 _RELAY_ID: Final = re.compile(r"[\w.+-]{10,}")
@@ -16,10 +22,14 @@ _ADDED_TO_SUBJECT: Final = re.compile(r"^(?:re: ?)+|\[#\w{10}\]|\s", re.IGNORECA
 _DATE_TOLERANCE: Final = timedelta(seconds=2)
 _OPENING_LENGTH: Final = 300  # of a bounce's text; the returned message may follow
 
+_WITH_TOKEN: Final = re.compile(rf"unsubscribe ({outreach_mail.OPT_OUT_TOKEN.pattern})")
+_REQUEST: Final = re.compile(r"\W*(please\W+)?(unsubscribe( me)?|opt[- ]?out|stop)(\W+please)?\W*", re.IGNORECASE)
+_OPTED_OUT: Final = Finding(Category.OPT_OUT, "The sender opted out. The contact is now marked Do not contact.")
 
-async def message_id(connection: Connection, bounce: Bounce) -> str:
+
+async def returned_message_id(connection: Connection, bounce: Bounce) -> str:
     """The Message-ID that the CRM gave the returned message. Unless exactly one message fits, that of the bounce."""
-    for each in (bounce.message_id, bounce.headers.get(rules.ID_HEADER.lower(), "")):
+    for each in (bounce.message_id, bounce.headers.get(refusals.ID_HEADER.lower(), "")):
         if identifiers.parse_own(each):
             return each
     sent = await (await connection.execute(_SENT_TO, [_addresses(bounce)])).fetchall()
@@ -32,9 +42,9 @@ async def message_id(connection: Connection, bounce: Bounce) -> str:
     return str(found[0]["message_id"]) if len(found) == 1 else bounce.message_id
 
 
-async def record(tx: Tx, bounce: Bounce, text: str) -> None:
+async def record_bounce(tx: Tx, bounce: Bounce, text: str) -> None:
     """Fail the message, or queue it again if it came back for a limit of the account. ``text``: of the bounce."""
-    returned = await message_id(tx.connection, bounce)
+    returned = await returned_message_id(tx.connection, bounce)
     opening = "" if refusals.cause_of(bounce.reason) is refusals.Cause.MESSAGE else text[:_OPENING_LENGTH]
     limit = next(filter(refusals.is_own_limit, (bounce.reason, *opening.split("\n\n"))), None)
     own = identifiers.parse_own(returned)
@@ -63,4 +73,51 @@ def _has_subject_and_date(mail: Row, bounce: Bounce) -> bool:
 _SENT_TO: Final = """
     SELECT message_id, accepted_as, subject, resends, created_at, settled_at FROM crm.outgoing_mail
     WHERE lower(to_address) = ANY(%s) AND (message_id IS NOT NULL OR resends > 0) ORDER BY settled_at DESC LIMIT 1000
+"""
+
+
+async def take_opt_out(tx: Tx, mail: Mail) -> Finding | None:
+    """Record an opt-out by the header List-Unsubscribe, or by a reply that begins with the line "unsubscribe".
+
+    A reply with further text may hold a question. It has no finding, so that it also becomes an issue.
+    """
+    if found := _WITH_TOKEN.fullmatch(mail.subject.strip()):  # mail programs mark this message as automatic
+        sent, is_all = await outreach_mail.mail_of_link(tx.connection, found[1]), True
+    else:
+        first, _, rest = mail.text.strip().partition("\n")
+        asks = mail.finding is None and any(_REQUEST.fullmatch(each[:100]) for each in (first, mail.subject))
+        sent = await _answered(tx.connection, mail) if asks else None
+        if sent and sent["to_address"].lower() != mail.sender:
+            return None
+        is_all = not (rest if _REQUEST.fullmatch(first[:100]) else first).strip()
+    if sent is None:
+        return None
+    await outreach_mail.record_opt_out(tx, sent)
+    return _OPTED_OUT if is_all else None
+
+
+async def count_answer(tx: Tx, mail: Mail, case: CaseKey) -> None:
+    """Mark the recipient as answered, if the message replies to outreach. The first answer counts."""
+    if sent := await _answered(tx.connection, mail):
+        await tx.connection.execute(_ANSWER, sent | {"kind": case[0], "case": case[1]})
+
+
+async def _answered(connection: Connection, mail: Mail) -> Row | None:
+    """The outreach that a message refers to. Without References: the sender's newest one whose subject it repeats."""
+    own = [parsed[0] for parsed in map(identifiers.parse_own, mail.references) if parsed]
+    values = {"own": own, "sender": "" if own else mail.sender, "subject": mail.subject}
+    return await (await connection.execute(_ANSWERED, values)).fetchone()
+
+
+_ANSWERED: Final = """
+    SELECT id, outreach_id, contact_id, to_address, created_at FROM crm.outgoing_mail
+    WHERE id = ANY(%(own)s::uuid[]) AND outreach_id IS NOT NULL
+    UNION ALL SELECT m.id, outreach_id, contact_id, to_address, m.created_at
+    FROM crm.outreach_messages o JOIN crm.outgoing_mail m ON outreach_id = o.id AND lower(to_address) = %(sender)s
+    WHERE m.state = 'sent' AND position(lower(subject) IN lower(%(subject)s)) > 0
+    ORDER BY created_at DESC LIMIT 1
+"""
+_ANSWER: Final = """
+    UPDATE crm.outreach_recipients SET answered_at = now(), case_kind = %(kind)s, case_id = %(case)s
+    WHERE contact_id = %(contact_id)s AND message_id = %(outreach_id)s AND answered_at IS NULL
 """

@@ -1,4 +1,8 @@
-"""Finds the contact or the employee that has an address, and keeps the contacts that wait for confirmation."""
+"""Finds the contact or the employee that has an address, and keeps the contacts that wait for confirmation.
+
+A sender who is in the recycle bin gets no second contact. The message is set aside. Only an employee restores the
+contact, because a sender's address can be forged.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,18 @@ _TAGGINGS: Final = """
     WHERE lower(t.name) = lower(%(tag)s) AND t.deleted_at IS NULL AND g.deleted_at IS NULL AND c.deleted_at IS NULL
       AND NOT EXISTS (SELECT FROM crm.erasures e WHERE e.contact_id = c.id)
 """
+
+DELETED_SENDER: Final = "The customer was in the recycle bin when this message arrived. Filing it restores the contact."
+
+# A contact that was merged into another one counts as deleted too, but must not be restored.
+_DELETED: Final = f"""
+    {copies.WITH_OTHER_ADDRESS}
+    SELECT id FROM crm.contacts c
+    WHERE deleted_at IS NOT NULL AND (lower(email) = ANY(%(spellings)s) OR id = ANY(ARRAY(TABLE found)))
+      AND NOT EXISTS (SELECT FROM crm.merges WHERE dropped_id = c.id AND undone_at IS NULL)
+      AND NOT EXISTS (SELECT FROM crm.erasures WHERE contact_id = c.id)
+    ORDER BY deleted_at DESC, id LIMIT 1 FOR KEY SHARE OF c
+"""  # noqa: S608 - constants
 
 
 async def contacts_of(tx: Tx, address: str) -> list[UUID]:
@@ -93,3 +109,17 @@ async def confirm(tx: Tx, contact: UUID) -> None:
     cursor = await tx.connection.execute(f"SELECT g.id {_TAGGINGS} AND c.id = %(id)s", {"tag": TAG, "id": contact})
     for row in await cursor.fetchall():
         await records.delete(tx, RECORD_TYPES["taggings"], row["id"], None)
+
+
+async def deleted_contact_of(tx: Tx, address: str) -> UUID | None:
+    """Find the deleted contact with this address. None if another contact or an employee has the address."""
+    if not address or await contacts_of(tx, address) or await employee_name(tx.connection, address):
+        return None
+    row = await (await tx.connection.execute(_DELETED, {"spellings": spellings(address)})).fetchone()
+    return row["id"] if row else None
+
+
+async def restore_contact(tx: Tx, address: str) -> None:
+    """Restore the deleted contact with this address, if there is one."""
+    if contact := await deleted_contact_of(tx, address):
+        await records.restore(tx, RECORD_TYPES["contacts"], contact)

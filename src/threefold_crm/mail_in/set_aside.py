@@ -9,10 +9,10 @@ from datetime import timedelta
 from typing import Final
 from uuid import UUID
 
-from threefold_crm.mail_in import accepted_lists, addressing, deleted_senders, employee_mail, filing, parser
+from threefold_crm.mail_in import accepted_lists, addressing, filing, parser, senders
+from threefold_crm.mail_in.bounces import Category, Finding
 from threefold_crm.mail_in.filing import Filed
 from threefold_crm.mail_in.parser import Mail
-from threefold_crm.mail_in.screening import Category, Finding
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -86,8 +86,8 @@ async def file_anyway(tx: Tx, id_: UUID, customer: str = "") -> Filed:
     personal, key = await addressing.attribute(tx, replace(mail, finding=None), await filing.case_of(tx, mail), own)
     mail = replace(personal, finding=mail.finding)
     if await filing.is_employees_own(tx, mail, key):
-        mail, key = await employee_mail.for_customer(tx, mail, customer, ours), None
-    await deleted_senders.restore(tx, mail.sender)
+        mail, key = await addressing.forward_for_customer(tx, mail, customer, ours), None
+    await senders.restore_contact(tx, mail.sender)
     async with delivery.together(tx):
         filed = await filing.enter(tx, mail, key, own, receipt=False)
         await filing.store(tx, mail, filed, row["arrived_at"], ours)

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 from uuid import UUID
 
-from threefold_crm.mail_out import outreach_mail, rules
+from threefold_crm.mail_out import outreach_mail, refusals
 from threefold_crm.mail_out.compose import spellings
 from threefold_crm.mail_out.queue import LIVE_KIND
 from threefold_crm.model.errors import Conflict
@@ -82,10 +82,10 @@ async def recipient(connection: Connection, mail: UUID, customer: Row) -> Row:
     """
     copy = await (await connection.execute(_QUEUED, [mail])).fetchone()
     if copy is None:
-        return customer | {"refusal": rules.NO_RECIPIENT}
+        return customer | {"refusal": refusals.NO_RECIPIENT}
     address = copy["address"]
     reasons = {
-        rules.OTHER_CUSTOMER: not customer["is_same"],
+        refusals.OTHER_CUSTOMER: not customer["is_same"],
         "the e-mail to the customer was cancelled": copy["answer_state"] == "cancelled",
         "this address is not in Cc": not await is_in_cc(connection, copy["case_id"], address),
         OPTED_OUT: await has_opted_out(connection, address),
@@ -142,7 +142,7 @@ _OPTED_OUT: Final = f"""
     {BY_OTHER_ADDRESS} AND do_not_contact
     UNION ALL SELECT id
     FROM (SELECT NULL::uuid, NULL, false, unnest(%(spellings)s::text[])) c (id, deleted_at, do_not_contact, email)
-    WHERE {outreach_mail.LEFT_OUT} = '{rules.OPTED_OUT}'
+    WHERE {outreach_mail.LEFT_OUT} = '{refusals.OPTED_OUT}'
 """
 _ANSWER: Final = """
     SELECT id, case_id, contact_id, to_address FROM crm.outgoing_mail WHERE interaction_id = %s AND purpose = 'answer'

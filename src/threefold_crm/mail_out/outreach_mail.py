@@ -6,18 +6,32 @@ message once, also after a merge and with several senders.
 The limit: a claim needs fewer than ``per_minute`` attempts that are in progress or ended within the last minute. An
 e-mail reaches the mail server between its claim and the end of its attempt. So of the e-mails that arrive in any one
 minute, the last claim has counted all others.
+
+A customer opts out by the link in an e-mail, or by a reply. The token of the link is the id of the e-mail and 128
+random bits. It is stored only in the e-mail's ``link``.
 """
 # ruff: noqa: S608 - statements are built from constants of this file
 
 from __future__ import annotations
 
+import re
+import secrets
+from collections.abc import Callable
 from typing import Final
 from uuid import UUID
 
-from threefold_crm.mail_out import rules
+from threefold.kernel.errors import Unavailable
+from threefold_crm.mail_out import refusals
+from threefold_crm.model import opt_outs
+from threefold_crm.model.actor import SYSTEM
 from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.sql.database import Database
 
 _LOCK_KEY: Final = 0x7EF042  # arbitrary; unique among the advisory locks of this database
+
+OPT_OUT_PATH: Final = "/unsubscribe/"
+OPT_OUT_REASON: Final = "opted out by e-mail"  # for the data log
+OPT_OUT_TOKEN: Final = re.compile(r"[0-9a-f]{64}")
 
 
 async def lock(tx: Tx) -> None:
@@ -28,7 +42,7 @@ async def lock(tx: Tx) -> None:
 async def person_of(connection: Connection, contact: UUID) -> Row:
     """The contact, or the one that it was merged into. ``left_out``: why it must get no outreach, or empty."""
     row = await (await connection.execute(_PERSON, {"contact": contact})).fetchone()
-    return row or {"id": contact, "email": "", "full_name": "", "left_out": rules.DELETED}
+    return row or {"id": contact, "email": "", "full_name": "", "left_out": refusals.DELETED}
 
 
 async def lock_person(tx: Tx, contact: UUID) -> Row:
@@ -88,13 +102,13 @@ _OPTED_OUT_AND_GONE: Final = """EXISTS (SELECT FROM crm.desk_customers WHERE is_
 # Why the contact ``c`` must get no outreach; empty if it may. An opt-out belongs to the address, so that of a contact
 # in the recycle bin counts.
 LEFT_OUT: Final = f"""
-    CASE WHEN EXISTS (SELECT FROM crm.erasures e WHERE e.contact_id = c.id) THEN '{rules.ERASED}'
-         WHEN c.deleted_at IS NOT NULL THEN '{rules.DELETED}'
-         WHEN c.do_not_contact THEN '{rules.OPTED_OUT}'
-         WHEN c.email = '' OR right(c.email, 16) = '@invalid.example' THEN '{rules.NO_ADDRESS}'
+    CASE WHEN EXISTS (SELECT FROM crm.erasures e WHERE e.contact_id = c.id) THEN '{refusals.ERASED}'
+         WHEN c.deleted_at IS NOT NULL THEN '{refusals.DELETED}'
+         WHEN c.do_not_contact THEN '{refusals.OPTED_OUT}'
+         WHEN c.email = '' OR right(c.email, 16) = '@invalid.example' THEN '{refusals.NO_ADDRESS}'
          WHEN EXISTS (SELECT FROM crm.contacts o WHERE o.do_not_contact AND lower(o.email) = lower(c.email)
-                      AND (o.deleted_at IS NULL OR NOT {_OPT_OUT_ENDED})) THEN '{rules.OPTED_OUT}'
-         WHEN {_OPTED_OUT_AND_GONE} THEN '{rules.OPTED_OUT}'
+                      AND (o.deleted_at IS NULL OR NOT {_OPT_OUT_ENDED})) THEN '{refusals.OPTED_OUT}'
+         WHEN {_OPTED_OUT_AND_GONE} THEN '{refusals.OPTED_OUT}'
          ELSE '' END
 """
 # The e-mail ``m`` has reached the mail server, or may have.
@@ -126,15 +140,15 @@ _REFUSAL: Final = f"""
     ), of_person AS MATERIALIZED (
         SELECT id, outreach_id, state, in_doubt FROM crm.outgoing_mail WHERE contact_id = ANY(ARRAY(TABLE merged)))
     SELECT CASE
-        WHEN (SELECT state FROM crm.outreach_messages WHERE id = %(message)s) = 'stopped' THEN '{rules.STOPPED}'
+        WHEN (SELECT state FROM crm.outreach_messages WHERE id = %(message)s) = 'stopped' THEN '{refusals.STOPPED}'
         WHEN EXISTS (SELECT FROM crm.outreach_messages own JOIN crm.outreach_messages later USING (incident_id)
-                     WHERE own.id = %(message)s AND later.number > own.number) THEN '{rules.REPLACED}'
+                     WHERE own.id = %(message)s AND later.number > own.number) THEN '{refusals.REPLACED}'
         WHEN EXISTS (SELECT FROM of_person m
                      WHERE outreach_id = %(message)s AND id IS DISTINCT FROM %(mail)s AND {TOLD})
-            THEN '{rules.MERGED}'
+            THEN '{refusals.MERGED}'
         WHEN EXISTS (SELECT FROM crm.outgoing_mail m
                      WHERE outreach_id = %(message)s AND lower(to_address) = lower(%(address)s)
-                       AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{rules.SAME_ADDRESS}'
+                       AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{refusals.SAME_ADDRESS}'
         ELSE '' END AS reason
 """
 _CONTACT_OF_MAIL: Final = "SELECT contact_id FROM crm.outgoing_mail WHERE id = %s AND outreach_id IS NOT NULL"
@@ -145,4 +159,57 @@ _HISTORY: Final = """
     FROM crm.outgoing_mail m, crm.contacts c
     WHERE m.id = %(mail)s AND c.id = %(person)s AND NOT EXISTS (SELECT FROM crm.log WHERE record_id = m.id)
     ON CONFLICT DO NOTHING
+"""
+
+
+def new_opt_out_link(mail: UUID) -> str:
+    return f"{OPT_OUT_PATH}{mail.hex}{secrets.token_hex(16)}"
+
+
+async def mail_of_link(connection: Connection, token: str) -> Row | None:
+    """The ``contact_id`` and ``to_address`` of the e-mail with this token."""
+    if not OPT_OUT_TOKEN.fullmatch(token):
+        return None
+    cursor = await connection.execute(
+        "SELECT contact_id, to_address, link FROM crm.outgoing_mail WHERE id = %s AND outreach_id IS NOT NULL",
+        [UUID(token[:32])],
+    )
+    row = await cursor.fetchone()
+    return row if row and secrets.compare_digest(row["link"], OPT_OUT_PATH + token) else None
+
+
+async def opt_out_by_link(database: Database, allowed: Callable[[], bool], token: str) -> bool:
+    """Save the opt-out. False: the token is unknown. Raises Unavailable, also if no changes are ``allowed``."""
+    async with database.read() as connection:
+        mail = await mail_of_link(connection, token)
+    if mail is None:
+        return False
+    if not allowed():
+        raise Unavailable("the CRM is read-only")
+    async with database.write(SYSTEM, OPT_OUT_REASON) as tx:
+        await record_opt_out(tx, mail)
+    return True
+
+
+async def record_opt_out(tx: Tx, mail: Row) -> None:
+    """Set Do not contact for the recipient of an e-mail, and for every contact with the address that it went to.
+
+    That includes contacts that were merged into the recipient, so the opt-out stays if the merge is undone. The
+    customer becomes the source also of an opt-out that is already set, so that no undo removes it.
+    """
+    person = await lock_person(tx, mail["contact_id"])
+    values = {"person": person["id"], "contact": mail["contact_id"], "address": mail["to_address"]}
+    cursor = await tx.connection.execute(_OPT_OUT, values | {"source": opt_outs.CUSTOMER})
+    tx.changed.update(Change("contacts", row["id"], row["id"]) for row in await cursor.fetchall())
+
+
+_OPT_OUT: Final = """
+    WITH RECURSIVE merged (id) AS (
+        SELECT %(person)s::uuid
+        UNION SELECT dropped_id FROM merged JOIN crm.merges ON kept_id = merged.id WHERE undone_at IS NULL)
+    UPDATE crm.contacts SET do_not_contact = true, do_not_contact_source = %(source)s
+    WHERE coalesce(do_not_contact_source, '') NOT IN (%(source)s, 'erasure') AND (
+      id IN (%(person)s, %(contact)s) OR lower(email) = lower(%(address)s) AND (
+        id = ANY(ARRAY(TABLE merged)) OR deleted_at IS NULL AND crm.email_key(email) = crm.email_key(%(address)s)))
+    RETURNING id
 """

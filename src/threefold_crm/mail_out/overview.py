@@ -8,7 +8,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.mail_out import copies, recipients, refusals, rules
+from threefold_crm.mail_out import copies, recipients, refusals
 from threefold_crm.mail_out.queue import LIVE_KIND
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.paging import PagePosition, cut, page_request
@@ -41,7 +41,7 @@ async def page(
     place = {"at": request.place.value, "id": request.place.id} if request.place else {}
     rows = await (await connection.execute(statement, {"state": state, "limit": limit + 1, **place})).fetchall()
     server = await server_state(connection)
-    rows = [row | {"delivery": rules.delivery_text(row, server)} for row in rows]
+    rows = [row | {"delivery": refusals.delivery_text(row, server)} for row in rows]
     return cut(rows, limit, request, lambda row: PagePosition(_SORT, row["created_at"].isoformat(), row["id"]))
 
 
@@ -57,8 +57,8 @@ async def send_again(tx: Tx, mail: UUID) -> str:
         raise Conflict("this message is already sent or in the queue", hint="reload the page to see its state")
     recipient = await recipients.current(tx.connection, row)
     if recipient is None:
-        raise Conflict(rules.NO_RECIPIENT, hint="restore or activate it, then send the message again")
-    if recipient["refusal"] not in {"", rules.NO_ADDRESS}:
+        raise Conflict(refusals.NO_RECIPIENT, hint="restore or activate it, then send the message again")
+    if recipient["refusal"] not in {"", refusals.NO_ADDRESS}:
         hint = "see the incident's outreach" if row["outreach_id"] else "see the recipients of the issue"
         raise Conflict(f"this message is not sent again: {recipient['refusal']}", hint=hint)
     if not recipient["address"]:
@@ -87,7 +87,9 @@ async def send_failed_again(tx: Tx, outreach: UUID | None = None) -> tuple[int, 
 
 
 async def _requeue(tx: Tx, mail: Row, recipient: Row) -> None:
-    await tx.connection.execute(_REQUEUE, recipient | {"lifetime": rules.lifetime(mail["purpose"]), "id": mail["id"]})
+    await tx.connection.execute(
+        _REQUEUE, recipient | {"lifetime": refusals.lifetime(mail["purpose"]), "id": mail["id"]}
+    )
     tx.changed.add(Change(LIVE_KIND, mail["id"]))
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 from uuid import UUID
 
-from threefold_crm.mail_out import identifiers, opt_out, rules, threads
+from threefold_crm.mail_out import identifiers, outreach_mail, refusals, threads
 from threefold_crm.mail_out.threads import CaseKey
 from threefold_crm.request_context import Change, Connection, Row, Tx
 
@@ -48,9 +48,9 @@ async def enqueue(tx: Tx, letter: Letter) -> UUID:
     kind, case_id = letter.case or (None, None)
     values = {name: getattr(letter, name) for name in Letter.__slots__ if name != "case"}
     values |= {"id": id_, "case_kind": kind, "case_id": case_id, "thread": thread}
-    values |= {"lifetime": rules.lifetime(letter.purpose), "error": "" if letter.to_address else rules.NO_ADDRESS}
+    values |= {"lifetime": refusals.lifetime(letter.purpose), "error": "" if letter.to_address else refusals.NO_ADDRESS}
     if letter.outreach_id is not None:
-        values["link"] = opt_out.new_link(id_)
+        values["link"] = outreach_mail.new_opt_out_link(id_)
     await tx.connection.execute(_INSERT, values)
     tx.changed.add(Change(LIVE_KIND, id_))
     return id_
@@ -91,9 +91,9 @@ async def describe_answer(tx: Tx, interaction: Row) -> str:
     if not mails:
         return "Answer saved."
     queued = ", ".join(mail["to_address"] for mail in mails if mail["state"] == "waiting")
-    note = rules.status_note(mails[0])
+    note = refusals.status_note(mails[0])
     if not queued or not mails[0]["configured"]:
-        return f"Answer saved, but not sent: {rules.NOT_CONFIGURED if queued else rules.NO_ADDRESS}.{note}"
+        return f"Answer saved, but not sent: {refusals.NOT_CONFIGURED if queued else refusals.NO_ADDRESS}.{note}"
     return f"Answer saved. The e-mail to {queued} is in the queue.{note}"
 
 

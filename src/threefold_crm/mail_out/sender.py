@@ -32,10 +32,10 @@ from uuid import UUID
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.report import log_event
-from threefold_crm.mail_out import limits, refusals, rules, transitions
+from threefold_crm.mail_out import limits, refusals, transitions
 from threefold_crm.mail_out.compose import Composed, Identity, compose
 from threefold_crm.mail_out.journal import Accepted, SentJournal
-from threefold_crm.mail_out.rules import Outcome, Result
+from threefold_crm.mail_out.refusals import Outcome, Result
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.request_context import Row, Tx
@@ -194,7 +194,7 @@ class MailSender:
                 self._server_failures = 0
             return await self._send_due(session, paused=work["paused"])
         except ServerFailed as failure:
-            error = rules.printable(str(failure))[:_MAX_SERVER_ERROR]
+            error = refusals.printable(str(failure))[:_MAX_SERVER_ERROR]
             self._pause(error, _MAX_RECONNECT_PAUSE_S)
             if refusals.cause_of(error) is refusals.Cause.LIMIT:
                 await self._write(partial(transitions.pause_queue, error=error))
@@ -294,7 +294,7 @@ class MailSender:
             self._pause(outcome.reason, _MAX_REFUSAL_PAUSE_S)
             pause = timedelta(0)
         elif pause is None:
-            pause = rules.retry_delay(mail["attempts"] + 1, self._clock.random())
+            pause = refusals.retry_delay(mail["attempts"] + 1, self._clock.random())
         self._unrecorded.append(
             partial(transitions.record_failure, mail=mail, claim_id=claim, outcome=outcome, pause=pause)
         )

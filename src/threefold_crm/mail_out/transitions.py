@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.mail_out import outreach_mail, recipients, refusals, rules
+from threefold_crm.mail_out import outreach_mail, recipients, refusals
 from threefold_crm.mail_out.compose import File
 from threefold_crm.mail_out.journal import Accepted
 from threefold_crm.mail_out.limits import Limits
@@ -64,7 +64,7 @@ async def hold_returned(tx: Tx, sent: Accepted, words: str, failed: list[str]) -
 
 async def expire(tx: Tx) -> None:
     """Give up the messages that have waited too long, and delete old notifications."""
-    await _change(tx, _EXPIRE, {"unconfigured": rules.NOT_CONFIGURED})
+    await _change(tx, _EXPIRE, {"unconfigured": refusals.NOT_CONFIGURED})
     await tx.connection.execute(_DELETE_NOTIFICATIONS, {"retention": _NOTIFICATION_RETENTION})
 
 
@@ -120,14 +120,17 @@ async def record_sent(tx: Tx, accepted: Accepted, reply: str = "") -> None:
     await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1], "reply": reply[:MAX_ERROR]})
 
 
-async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: rules.Outcome, pause: timedelta) -> None:
+async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: refusals.Outcome, pause: timedelta) -> None:
     """Record an attempt that failed before or after its claim. It has no effect if another attempt came later."""
     values = {name: mail[name] for name in ("id", "attempts", "resends")}
-    values |= {"claim": claim_id, "pause": pause, "error": rules.printable(outcome.reason)[:MAX_ERROR]}
-    values |= {"final": outcome.result is rules.Result.REJECTED, "unknown": outcome.result is rules.Result.UNKNOWN}
+    values |= {"claim": claim_id, "pause": pause, "error": refusals.printable(outcome.reason)[:MAX_ERROR]}
+    values |= {
+        "final": outcome.result is refusals.Result.REJECTED,
+        "unknown": outcome.result is refusals.Result.UNKNOWN,
+    }
     if mail["outreach_id"] is not None:
         await outreach_mail.end_attempt(tx, mail["id"])
-    held = outcome.result is rules.Result.HELD
+    held = outcome.result is refusals.Result.HELD
     if await _change(tx, _FAILURE, values | {"held": held}) and held:
         await pause_queue(tx, values["error"])
 
@@ -144,7 +147,7 @@ async def _revise(tx: Tx, mail: Row) -> bool:
         return True
     recipient = await recipients.current(tx.connection, mail)
     if recipient is None or recipient["refusal"]:
-        error = recipient["refusal"] if recipient else rules.NO_RECIPIENT
+        error = recipient["refusal"] if recipient else refusals.NO_RECIPIENT
         await _change(tx, _STOP, values | {"state": "cancelled", "error": error})
     elif recipient["address"] == mail["to_address"]:
         return False
@@ -152,7 +155,7 @@ async def _revise(tx: Tx, mail: Row) -> bool:
         await _change(tx, _READDRESS, values | recipient)
     else:
         state = "failed" if mail["purpose"] == "answer" else "cancelled"
-        error = rules.NO_ADDRESS if recipient["is_same"] else rules.OTHER_CUSTOMER
+        error = refusals.NO_ADDRESS if recipient["is_same"] else refusals.OTHER_CUSTOMER
         await _change(tx, _STOP, values | {"state": state, "error": error})
     return True
 

@@ -15,7 +15,7 @@ from typing import Final
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
-from threefold_crm.mail_in import people
+from threefold_crm.mail_in import mime
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages import call_form
 from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, static
@@ -98,7 +98,7 @@ async def offline(request: Request, form: str = "") -> Response:
 
 def _offline_page(request: Request, *, for_employee: bool) -> Response:
     company = services_of(request).mail_sender
-    if people.ADDRESS.fullmatch(company):  # the settings have no name
+    if mime.ADDRESS.fullmatch(company):  # the settings have no name
         company = company.partition("@")[2]
     context = {"company": company, "for_employee": for_employee, "kinds": call_form.KINDS, "plain_title": True}
     return _page(request, "offline.html", **context)

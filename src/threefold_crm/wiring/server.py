@@ -34,9 +34,8 @@ from threefold_crm.edge.site_status import SiteInfo
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import import_files, imports
-from threefold_crm.exchange.webhook_delivery import DeliveryWorker
-from threefold_crm.exchange.webhook_sending import WebhookClient
-from threefold_crm.mail_out import opt_out
+from threefold_crm.exchange.webhook_delivery import DeliveryWorker, WebhookClient
+from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.serving_site import UNNAMED
 from threefold_crm.pages.admin.records_client import RecordsClient
@@ -191,7 +190,7 @@ def application(
         live=live,
         erase=partial(erasure.erase, ledger=ledger, hooks=ledger_replay.HOOKS),
         run_import=partial(imports.run_in_own_transaction, database, clock),
-        opt_out=partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
+        opt_out=partial(outreach_mail.opt_out_by_link, database, lambda: not read_only and accepts_changes(database)),
         mail_sender=crm.mail.name or crm.mail.address or "",
         webhooks_private=crm.webhooks_to_private,
         records=_records_client(settings),

@@ -12,7 +12,7 @@ from threefold_crm.datalog import verification
 from threefold_crm.exchange import imports
 from threefold_crm.exchange.import_choices import Choices
 from threefold_crm.exchange.import_plan import ImportPlan
-from threefold_crm.mail_out import opt_out, outreach_mail
+from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -49,8 +49,8 @@ async def undone(env, import_id):
 
 
 async def opts_out(env, contact):
-    async with env.database.write(SYSTEM, opt_out.REASON) as tx:
-        await opt_out.record(tx, {"contact_id": contact["id"], "to_address": contact["email"]})
+    async with env.database.write(SYSTEM, outreach_mail.OPT_OUT_REASON) as tx:
+        await outreach_mail.record_opt_out(tx, {"contact_id": contact["id"], "to_address": contact["email"]})
 
 
 async def state(env, contact):

@@ -27,8 +27,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.protocols.webhook_signature import verify_signature
 from threefold_crm.exchange import webhook_rules, webhooks
-from threefold_crm.exchange.webhook_delivery import DeliveryWorker, create_deliveries
-from threefold_crm.exchange.webhook_sending import WebhookClient
+from threefold_crm.exchange.webhook_delivery import DeliveryWorker, WebhookClient, create_deliveries
 from threefold_crm.model.actor import SYSTEM, Actor
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
 

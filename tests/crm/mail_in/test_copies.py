@@ -19,7 +19,7 @@ from threefold_crm.cases import cases, own_cases
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.mail_in import set_aside
 from threefold_crm.mail_in.filing import Filed, Outcome
-from threefold_crm.mail_out import copies, overview, rules
+from threefold_crm.mail_out import copies, overview, refusals
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
@@ -163,7 +163,7 @@ async def test_the_cc_stays_with_its_customer_and_its_issue(desk: Crm, tmp_path:
     await desk.update("queries", await desk.get("queries", kept.id), contact_id=other["id"])
     assert await kept.recipients() == (other["email"], [], [])
     assert await send_all(desk, tmp_path) == {}
-    assert (await kept.sent())[PIET]["error"] == rules.OTHER_CUSTOMER
+    assert (await kept.sent())[PIET]["error"] == refusals.OTHER_CUSTOMER
     assert (await kept.reply(PIET)).outcome is Outcome.NOTE
 
 

@@ -32,8 +32,7 @@ from threefold.kernel.errors import Unavailable
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.mail_in import parser
-from threefold_crm.mail_in.imap import Folder
-from threefold_crm.mail_in.mailbox import Mailbox, MailboxReader
+from threefold_crm.mail_in.mailbox import Folder, Mailbox, MailboxReader
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import NotSaved
 from threefold_crm.sql.database import Database

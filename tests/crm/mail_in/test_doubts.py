@@ -7,7 +7,7 @@ import pytest
 from tests.crm.mail_in.test_forwards import ADA, VERA
 from tests.crm.mail_in.test_html import body_of
 from tests.support.crm.mail_samples import message
-from threefold_crm.mail_in import forwards, html_view, mime, parser, transfer
+from threefold_crm.mail_in import forwards, html_view, mime, parser
 
 OTTO = "Otto <otto@example.net>"
 
@@ -92,9 +92,9 @@ def test_the_plain_text_is_shown_if_the_frame_lacks_its_words() -> None:
 def test_a_frame_parses_its_message_once_and_decodes_no_file(monkeypatch: pytest.MonkeyPatch) -> None:
     html = block().replace("<", "&lt;").replace("\n", "<br>")
     raw = message("", html=html, sender=ADA, files=[("a.pdf", "application/pdf", b"PDF" * 50_000)])
-    calls, read, decode = [], mime.read, transfer.decode
+    calls, read, decode = [], mime.read, mime.decode_transfer
     monkeypatch.setattr(mime, "read", lambda *given: calls.append(len(given[0]) < 5000) or read(*given))
-    monkeypatch.setattr(transfer, "decode", lambda *given: calls.append("decode") or decode(*given))
+    monkeypatch.setattr(mime, "decode_transfer", lambda *given: calls.append("decode") or decode(*given))
     assert "It leaks." in html_view.document_of(raw, forwarded_from="vera@example.com")
     assert calls == [True, "decode"]
 

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from tests.support.crm.mail_samples import message, picture
-from threefold_crm.mail_in import html_text, html_view, parser, rtf_text
+from threefold_crm.mail_in import html_text, html_view, parser, tnef
 
 MARKED = "Send [struck out: 10] 4"
 
@@ -46,8 +46,8 @@ def test_a_plain_alternative_counts_unless_it_has_lost_a_strike() -> None:
 
 
 def test_rtf_marks_what_was_struck_out() -> None:
-    assert rtf_text.to_text(rb"{\rtf1 Send {\strike 10} 4}") == MARKED
-    assert rtf_text.to_text(rb"{\rtf1 Send \strike 10\strike0  4}") == MARKED
+    assert tnef.rtf_to_text(rb"{\rtf1 Send {\strike 10} 4}") == MARKED
+    assert tnef.rtf_to_text(rb"{\rtf1 Send \strike 10\strike0  4}") == MARKED
 
 
 @pytest.mark.parametrize(

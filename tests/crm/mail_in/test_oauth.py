@@ -22,8 +22,7 @@ from threefold.host.systemd.system_settings import read_system
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings.sections.sections import load_crm
-from threefold_crm.mail_in.imap import Folder
-from threefold_crm.mail_in.mailbox import MailboxReader
+from threefold_crm.mail_in.mailbox import Folder, MailboxReader
 from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")

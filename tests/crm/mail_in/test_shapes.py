@@ -6,8 +6,8 @@ import pytest
 
 from tests.support.crm.database import crm
 from tests.support.crm.mail_samples import OWN, deliver, delivery_report, message
+from threefold_crm.mail_in.bounces import Category
 from threefold_crm.mail_in.parser import Mail, parse
-from threefold_crm.mail_in.screening import Category
 
 US = f"Support <{OWN}>"
 CARLA = "carla@example.com"

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.mail_out import identifiers, rules
+from threefold_crm.mail_out import identifiers, refusals
 from threefold_crm.mail_out.compose import File, Identity, compose, envelope_address
 
 IDENTITY = Identity("support@example.org", "Nordwind", "https://crm.example.org/")
@@ -95,4 +95,4 @@ def test_addresses() -> None:
 
 
 def test_pauses_grow_to_an_hour() -> None:
-    assert [rules.retry_delay(attempts, 1).total_seconds() for attempts in (1, 2, 3, 500)] == [30, 60, 120, 3600]
+    assert [refusals.retry_delay(attempts, 1).total_seconds() for attempts in (1, 2, 3, 500)] == [30, 60, 120, 3600]

@@ -34,7 +34,7 @@ from threefold_crm.edge.background import running_tasks
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser
-from threefold_crm.mail_out import opt_out, rules
+from threefold_crm.mail_out import outreach_mail, refusals
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -200,10 +200,10 @@ async def test_waves_go_by_priority_in_the_customers_language(desk: Desk, inbox,
     assert second["Subject"] == "Hinweis"
     assert (first["Auto-Submitted"], first["List-Unsubscribe-Post"]) == ("auto-generated", "List-Unsubscribe=One-Click")
     assert {name: row["reason"] for name, row in (await desk.recipients()).items() if row["state"] == "left_out"} == {
-        "Twin": rules.SAME_ADDRESS,
-        "Out": rules.OPTED_OUT,
-        "Shared": rules.OPTED_OUT,
-        "Caller": rules.NO_ADDRESS,
+        "Twin": refusals.SAME_ADDRESS,
+        "Out": refusals.OPTED_OUT,
+        "Shared": refusals.OPTED_OUT,
+        "Caller": refusals.NO_ADDRESS,
     }
     entries = [each for each in await desk.timeline() if re.search(r"wave \d", each)]
     assert [each[11:23] for each in entries] == [f"wave {n} {what}" for n in "123" for what in ("start", "ended")]
@@ -348,7 +348,7 @@ async def test_read_only_mode_pause_and_stop_hold_back_queued_mail(desk: Desk, i
         claimed = len(await desk.sql("SELECT FROM crm.outgoing_mail WHERE state IN ('sending', 'sent')"))
         await idle_rounds()
         assert len(await inbox.wait_for(claimed)) == claimed < 55
-        assert sum(row["reason"] == rules.STOPPED for row in (await desk.recipients()).values()) == 55 - claimed
+        assert sum(row["reason"] == refusals.STOPPED for row in (await desk.recipients()).values()) == 55 - claimed
         await desk.post("/messages/1/extend")
         await desk.reaches("done")
     assert len(set(told(inbox))) == len(inbox.received) == 55
@@ -383,10 +383,10 @@ async def test_replies_bounces_opt_outs_and_erasure(desk: Desk, inbox, sending, 
     subject = unquote(re.search(r"subject=([^>]+)", sent["mailto"]["List-Unsubscribe"])[1])
     await receive(desk, reply("mailto", "", subject=subject, In_Reply_To=None, Auto_Submitted="auto-generated"))
     token = re.search(r"https://crm.example.org/unsubscribe/(\w+)", body_of(sent["link"]))[1]
-    assert not await opt_out.by_link(desk.crm.database, lambda: True, token[:32] + "0" * 32)
+    assert not await outreach_mail.opt_out_by_link(desk.crm.database, lambda: True, token[:32] + "0" * 32)
     with pytest.raises(Unavailable):
-        await opt_out.by_link(desk.crm.database, lambda: False, token)
-    assert await opt_out.by_link(desk.crm.database, lambda: True, token)
+        await outreach_mail.opt_out_by_link(desk.crm.database, lambda: False, token)
+    assert await outreach_mail.opt_out_by_link(desk.crm.database, lambda: True, token)
     opted_out = await desk.sql("SELECT full_name FROM crm.contacts WHERE do_not_contact ORDER BY 1")
     assert [row["full_name"] for row in opted_out] == ["Link", "Mailto", "Word"]
     assert {name: row["state"] for name, row in (await desk.recipients()).items()} == {
@@ -399,16 +399,16 @@ async def test_replies_bounces_opt_outs_and_erasure(desk: Desk, inbox, sending, 
     assert "Waiting 1 Sent 6 Answered 2 Failed or bounced 2 Left out 1" in text_of(await desk.get())
 
     await desk.start(subject="All clear")
-    assert (await desk.recipients())["Later"]["reason"] == rules.REPLACED
+    assert (await desk.recipients())["Later"]["reason"] == refusals.REPLACED
     for mail in await desk.sql("SELECT id FROM crm.outgoing_mail WHERE to_name IN ('Later', 'Refused')"):
-        with pytest.raises(Conflict, match=rules.REPLACED):
+        with pytest.raises(Conflict, match=refusals.REPLACED):
             await desk.pages.ask("POST", f"/mail/outgoing/{mail['id']}/again")
     await desk.fill_queue()
     async with desk.crm.database.write(SYSTEM) as tx:
         await erasure.erase(tx, people["Replier"]["id"], "", ErasureLedger(tmp_path / "ledger"))
     for table in await desk.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'crm'"):
         assert not await desk.sql(f"SELECT FROM crm.{table['tablename']} t WHERE t::text ILIKE %s", "%replier%"), table
-    assert (await desk.recipients())[erasure.NAME]["reason"] == rules.ERASED
+    assert (await desk.recipients())[erasure.NAME]["reason"] == refusals.ERASED
 
 
 async def test_an_opt_out_survives_a_merge_and_its_undo(desk: Desk, inbox, sending) -> None:
@@ -427,7 +427,7 @@ async def test_an_opt_out_survives_a_merge_and_its_undo(desk: Desk, inbox, sendi
         assert sorted(told(inbox)) == ["ann", "work"]
         merge_id = await merged(kept[0], ann)
         token = re.search(r"/unsubscribe/(\w+)", body_of(inbox.received[told(inbox).index("ann")].message))[1]
-        assert await opt_out.by_link(desk.crm.database, lambda: True, token)
+        assert await outreach_mail.opt_out_by_link(desk.crm.database, lambda: True, token)
         async with desk.crm.database.write(SYSTEM) as tx:
             await merge.undo(tx, merge_id)
         await desk.start(subject="All clear")

@@ -20,7 +20,7 @@ from tests.support.postgres.pair import pair
 from tests.support.waiting import delay, delay_thread, until
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.background import running_tasks
-from threefold_crm.mail_out import rules
+from threefold_crm.mail_out import refusals
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.readiness.outreach import audience, messages, waves
 from threefold_crm.sql.database import Database
@@ -37,7 +37,7 @@ ANSWERS_WITH_STATISTICS = f"""
     WITH r (mail_id, message_id) AS (SELECT gen_random_uuid(), NULL::uuid FROM generate_series(1, 30000)) {SENT}
     ANALYZE crm.outgoing_mail"""
 SENT_WITHOUT_STATISTICS = f"""
-    UPDATE crm.outreach_recipients SET left_out = '{rules.SAME_ADDRESS}' WHERE contact_id::text > 'f';
+    UPDATE crm.outreach_recipients SET left_out = '{refusals.SAME_ADDRESS}' WHERE contact_id::text > 'f';
     WITH r AS (UPDATE crm.outreach_recipients SET mail_id = gen_random_uuid() WHERE contact_id::text < '1' RETURNING *)
     {SENT}"""
 

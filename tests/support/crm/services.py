@@ -12,7 +12,7 @@ from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import imports
-from threefold_crm.mail_out import opt_out
+from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.services import EdgeServices, Services
 from threefold_crm.sql.database import Database
@@ -26,5 +26,5 @@ def services(database: Database, live: ChangeHub, ledger: Path, hooks: Sequence[
         live,
         partial(erasure.erase, ledger=ErasureLedger(ledger), hooks=hooks),
         partial(imports.run_in_own_transaction, database, SystemClock()),
-        partial(opt_out.by_link, database, lambda: True),
+        partial(outreach_mail.opt_out_by_link, database, lambda: True),
     )

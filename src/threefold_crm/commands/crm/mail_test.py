@@ -14,7 +14,7 @@ from threefold.kernel.output.words import plural
 from threefold.kernel.protocols.mail_login import GUIDE, with_hint
 from threefold.settings.sections.sections import load_crm
 from threefold_crm.commands.crm.options import MailTestOptions
-from threefold_crm.mail_in.imap import Folder, Mailbox
+from threefold_crm.mail_in.mailbox import Folder, Mailbox
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
 from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
 

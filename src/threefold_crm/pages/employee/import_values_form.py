@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from threefold_crm.datalog import history
-from threefold_crm.exchange import import_answers, import_kinds, import_rules, imports, value_counts, value_questions
+from threefold_crm.exchange import import_choices, import_kinds, import_rules, imports, value_counts, value_questions
 from threefold_crm.exchange.value_counts import NOTHING
 from threefold_crm.exchange.value_questions import ValueColumn
 from threefold_crm.model import opt_outs
@@ -43,7 +43,7 @@ async def context(connection: Connection, row: Row, sent: Mapping[str, str]) -> 
 
 
 async def _value_columns(connection: Connection, row: Row) -> list[ValueColumn]:
-    survey = await import_answers.with_remembered(connection, await import_answers.survey_of(connection, row))
+    survey = await import_choices.with_remembered(connection, await import_choices.survey_of(connection, row))
     return await asyncio.to_thread(value_questions.value_columns, survey)
 
 

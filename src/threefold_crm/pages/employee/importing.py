@@ -12,15 +12,7 @@ from fastapi import APIRouter, Request, Response
 from starlette.datastructures import UploadFile
 
 from threefold.kernel.errors import ThreefoldError
-from threefold_crm.exchange import (
-    csv_reading,
-    file_kinds,
-    file_reading,
-    import_kinds,
-    import_rules,
-    imports,
-    text_encoding,
-)
+from threefold_crm.exchange import csv_reading, file_kinds, file_reading, import_kinds, import_rules, imports
 from threefold_crm.exchange.import_choices import Choices
 from threefold_crm.exchange.import_plan import UNKNOWN_CURRENCY
 from threefold_crm.exchange.ticket_plan import INCOMPLETE
@@ -73,7 +65,7 @@ async def _start(
         "recent": recent,
         "has_more": not whole_history and len(recent) == _HISTORY,
         "people": people,
-        "encodings": text_encoding.ENCODINGS,
+        "encodings": csv_reading.ENCODINGS,
         "max_bytes": csv_reading.MAX_BYTES,
         "max_rows": csv_reading.MAX_ROWS,
         "wrong": error_alert(error) if error else None,

@@ -9,7 +9,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import HTMLResponse
 
 from threefold.kernel.errors import Unavailable
-from threefold_crm.mail_out import opt_out
+from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.services import services_of
@@ -17,12 +17,14 @@ from threefold_crm.services import services_of
 router = APIRouter(include_in_schema=False)
 
 
-@router.get(opt_out.PATH + "{token}")
+@router.get(outreach_mail.OPT_OUT_PATH + "{token}")
 async def question(request: Request, token: str) -> Response:
-    return _page(request, token, *(("question", 200) if opt_out.TOKEN.fullmatch(token) else ("unknown", 404)))
+    return _page(
+        request, token, *(("question", 200) if outreach_mail.OPT_OUT_TOKEN.fullmatch(token) else ("unknown", 404))
+    )
 
 
-@router.post(opt_out.PATH + "{token}")
+@router.post(outreach_mail.OPT_OUT_PATH + "{token}")
 async def confirm(request: Request, token: str) -> Response:
     try:
         step, status = ("done", 200) if await services_of(request).opt_out(token) else ("unknown", 404)
@@ -34,6 +36,9 @@ async def confirm(request: Request, token: str) -> Response:
 
 def _page(request: Request, token: str, step: str, status: int) -> Response:
     body = ENVIRONMENT.get_template("readiness/outreach_opt_out.html").render(
-        site=ServingSite(), step=step, address=opt_out.PATH + token, sender=services_of(request).mail_sender
+        site=ServingSite(),
+        step=step,
+        address=outreach_mail.OPT_OUT_PATH + token,
+        sender=services_of(request).mail_sender,
     )
     return HTMLResponse(body, status, {"Cache-Control": "no-store"})

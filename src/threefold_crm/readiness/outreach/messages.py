@@ -11,7 +11,7 @@ from zoneinfo import ZoneInfo
 from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.mail_out import outreach_mail, overview, queue, rules
+from threefold_crm.mail_out import outreach_mail, overview, queue, refusals
 from threefold_crm.model.errors import Conflict
 from threefold_crm.readiness.incidents import incidents
 from threefold_crm.readiness.incidents.timeline import add_entry
@@ -121,7 +121,7 @@ async def start(tx: Tx, incident_id: UUID, draft: Draft, scope: Scope, number: i
     if refusal := await obstacle(tx.connection, incident, earlier[0] if earlier else None):
         raise refusal
     if earlier:
-        await _cancel_waiting(tx, earlier[0], rules.REPLACED)
+        await _cancel_waiting(tx, earlier[0], refusals.REPLACED)
     values = {"id": tx.new_id(), "incident_id": incident_id, "number": number, "texts": Jsonb(stored)}
     values |= {"shared": Jsonb(await shared_values(tx.connection, incident_id)), "scope": Jsonb(scope.as_record())}
     await tx.connection.execute(_INSERT, values | {"per_minute": draft.per_minute, "automatic": draft.automatic})
@@ -154,7 +154,7 @@ async def pause(tx: Tx, incident_id: UUID, number: int) -> None:
     """After the commit, no further e-mail is claimed. Those in the queue do not expire meanwhile."""
     if message := await _change(tx, incident_id, number, ("running",), "paused"):
         await outreach_mail.lock(tx)
-        await tx.connection.execute(_EXPIRY, [rules.lifetime(rules.OUTREACH) * 3650, message["id"]])
+        await tx.connection.execute(_EXPIRY, [refusals.lifetime(refusals.OUTREACH) * 3650, message["id"]])
         await note(tx, message, "paused", "paused")
 
 
@@ -162,7 +162,7 @@ async def resume(tx: Tx, incident_id: UUID, number: int, per_minute: int | None 
     if message := await _change(tx, incident_id, number, ("paused",), "running"):
         limit = per_minute or message["per_minute"]
         await tx.connection.execute(_LIMIT, [limit, message["id"]])
-        await tx.connection.execute(_EXPIRY, [rules.lifetime(rules.OUTREACH), message["id"]])
+        await tx.connection.execute(_EXPIRY, [refusals.lifetime(refusals.OUTREACH), message["id"]])
         await note(tx, message, "continued", f"continued, at most {limit:,} e-mails a minute")
 
 
@@ -178,7 +178,7 @@ async def release(tx: Tx, incident_id: UUID, number: int, wave: int | None = Non
 
 async def stop(tx: Tx, incident_id: UUID, number: int) -> None:
     if message := await _change(tx, incident_id, number, (*UNFINISHED, "done"), "stopped"):
-        await _cancel_waiting(tx, message, rules.STOPPED)
+        await _cancel_waiting(tx, message, refusals.STOPPED)
         ended = f" in wave {message['wave']}" if message["wave"] else ""
         await tx.connection.execute("UPDATE crm.outreach_messages SET wave = NULL WHERE id = %s", [message["id"]])
         await note(tx, message, "stopped", f"stopped{ended}")

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.mail_out import rules
+from threefold_crm.mail_out import refusals
 from threefold_crm.model.paging import PagePosition, cut, page_request
 from threefold_crm.request_context import Connection, Row
 
@@ -89,7 +89,7 @@ _RECIPIENTS: Final = f"""
              WHEN m.state IN ('sent', 'failed') THEN m.state
              WHEN m.state = 'cancelled' THEN CASE WHEN m.settled_at >= m.expires_at THEN 'failed' ELSE 'left_out' END
              ELSE 'waiting' END AS state,
-        coalesce(nullif(r.left_out, ''), m.error, CASE WHEN %(stopped)s THEN '{rules.STOPPED}' ELSE '' END) AS reason
+        coalesce(nullif(r.left_out, ''), m.error, CASE WHEN %(stopped)s THEN '{refusals.STOPPED}' ELSE '' END) AS reason
     FROM crm.outreach_recipients r LEFT JOIN LATERAL (
         SELECT * FROM crm.outgoing_mail WHERE id = r.mail_id AND r.mail_id IS NOT NULL LIMIT 1) m ON true
     WHERE r.message_id = %(message)s
@@ -100,7 +100,7 @@ _COUNTS: Final = f"""
 """
 _LIST: Final = f"""
     SELECT r.*, c.full_name AS name, c.phone, c.no_calls OR c.do_not_contact AS no_calls, a.name AS company,
-           CASE WHEN reason = '{rules.ERASED}' THEN '' ELSE coalesce(r.to_address, c.email) END AS email
+           CASE WHEN reason = '{refusals.ERASED}' THEN '' ELSE coalesce(r.to_address, c.email) END AS email
     FROM (SELECT * FROM ({_RECIPIENTS}) r WHERE %(state)s IN ('', state) {{where}}
           ORDER BY wave {{direction}}, contact_id {{direction}} LIMIT {{limit}}) r
         LEFT JOIN crm.contacts c ON c.id = r.contact_id LEFT JOIN crm.accounts a ON a.id = c.account_id

@@ -13,7 +13,7 @@ from uuid import UUID
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold_crm.mail_out import outreach_mail, queue, rules
+from threefold_crm.mail_out import outreach_mail, queue, refusals
 from threefold_crm.model.actor import SYSTEM
 from threefold_crm.readiness.outreach import audience, messages, pace, results
 from threefold_crm.request_context import Change, Row, Tx
@@ -109,7 +109,7 @@ async def _fill_queue(tx: Tx, message: Row, queued: int) -> None:
 async def _enqueue(tx: Tx, message: UUID, contact: UUID, person: Row, wording: messages.Wording) -> UUID:
     subject, body = await wording.for_person(tx.connection, person)
     address, name = person["email"], person["full_name"]
-    letter = queue.Letter(rules.OUTREACH, address, name, subject, body, contact_id=contact, outreach_id=message)
+    letter = queue.Letter(refusals.OUTREACH, address, name, subject, body, contact_id=contact, outreach_id=message)
     return await queue.enqueue(tx, letter)
 
 
