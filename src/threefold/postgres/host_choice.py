@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.postgres.login_refusal import LoginUnavailable, refusal_of
 
 
 class HostRole(StrEnum):
@@ -108,8 +109,10 @@ def choose(states: Sequence[HostState], system_id: int | None = None, timeline: 
     if len(rejections) == len(states):
         raise rejections[0]
     reasons = "; ".join(f"{each.host.name}: {each.error.message if each.error else 'a replica'}" for each in states)
-    raise Unavailable(
+    refusals = (refusal_of(each.error) for each in states)
+    raise LoginUnavailable(
         f"found no writable server ({reasons})",
+        refusal=next((each for each in refusals if each and each.is_lasting), None),
         hint=rejections[0].hint if rejections else "is the primary running, and is it one of the hosts in the dsn?",
     )
 

@@ -13,7 +13,6 @@ sessions of another role. So there are three rules:
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from math import inf
@@ -24,6 +23,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.clock import SystemClock
 from threefold.postgres.direct_query import result_of
+from threefold.postgres.login_refusal import RefusalKind, read_refusal
 
 DATABASE: Final = "postgres"
 TEMPLATE: Final = "template1"
@@ -57,9 +57,6 @@ _SECOND_LOGIN_AFTER_S: Final = 1.0  # with the lead below, this fits into the ca
 _LEAD_S: Final = 0.5  # a server that resumes its work answers both logins, in any order
 _TIME_LIMITS: Final = (b"55P03", b"57014")  # the SQLSTATEs of lock_timeout and statement_timeout
 _MAX_LOCKED_S: Final = 86400
-# In every language, two spaces follow the severity of a server's message. A password file can depend on the database.
-_REFUSAL: Final = re.compile(r"\w ?: {2}|fe_sendauth")
-_OF_WHOLE_SERVER: Final = re.compile(r"the database system is|connection slots|too many clients|max_wal_senders")
 
 _Connection = psycopg.AsyncConnection[Any]
 _Opener = Callable[[str], Coroutine[Any, Any, _Connection]]
@@ -91,8 +88,9 @@ async def connect(conninfo: str, **options: Any) -> _Connection:
         try:
             connection = await _log_in(conninfo, database, open_session)
         except psycopg.Error as error:
-            is_wrong_password = database == named and "password authentication failed" in str(error)
-            if is_wrong_password or not may_depend_on_database(error):
+            refusal = read_refusal(error)
+            is_wrong_password = refusal is not None and refusal.kind is RefusalKind.WRONG_PASSWORD
+            if (is_wrong_password and database == named) or not may_depend_on_database(error):
                 raise
             errors[database] = error
         else:
@@ -116,7 +114,9 @@ def may_depend_on_database(error: psycopg.Error) -> bool:
     """Decide whether a login that has failed with ``error`` might succeed in another database of the server."""
     if isinstance(error, DatabaseLocked):
         return True
-    return bool(_REFUSAL.search(str(error))) and not _OF_WHOLE_SERVER.search(str(error))
+    refusal = read_refusal(error)
+    # The password may depend on the database too, through a password file. An empty answer is a broken connection.
+    return refusal is not None and bool(refusal.answer) and not refusal.is_of_whole_server
 
 
 def may_stay(conninfo: str, connection: _Connection, *, in_the_way: bool) -> bool:

@@ -1,32 +1,18 @@
 """Recognises a connection pooler between Threefold and PostgreSQL.
 
 PgBouncer, PgCat and Odyssey announce a process id of their own making to each client, for its cancel requests. A
-failed login is recognised by messages that PostgreSQL does not have. Only some poolers pass replication connections
-on: PgBouncer does since 1.23.
+failed login is recognised by messages that PostgreSQL does not have (login_refusal.py). Only some poolers pass
+replication connections on: PgBouncer does since 1.23.
 """
 
 from __future__ import annotations
 
-import re
 from typing import Any, Final
 
 import psycopg
 from psycopg.rows import tuple_row
 
 HINT: Final = "in system.dsn, name the host and port of PostgreSQL itself, not those of a connection pooler"
-
-_REFUSAL: Final = re.compile(
-    # PgBouncer. PostgreSQL's messages about authentication name the user.
-    r"(FATAL|ERROR): +(unsupported startup parameter|no such (user|database)|bouncer config error"
-    r'|(SASL|password|"trust") authentication failed(?! for user)'
-    r"|No pool configured for database"  # PgCat
-    r"|.*route for '.*' is not found)"  # Odyssey
-)
-
-
-def is_refusal(text: str) -> bool:
-    """Return whether libpq's message about a failed connection contains the answer of a connection pooler."""
-    return _REFUSAL.search(text) is not None
 
 
 async def is_pooled(connection: psycopg.AsyncConnection[Any]) -> bool:

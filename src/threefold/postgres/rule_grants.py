@@ -10,7 +10,7 @@ from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres import maintenance
-from threefold.postgres.server_errors import is_refusal
+from threefold.postgres.login_refusal import is_refusal
 from threefold.postgres.sql import read_only_session
 
 _READS_RULES: Final = """

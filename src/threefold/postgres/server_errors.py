@@ -1,9 +1,8 @@
 """Maps PostgreSQL's errors to ours: retry (Unavailable), correct the input (BadInput), or investigate (Refused).
 
-Errors with an SQLSTATE are mapped by it (PostgreSQL documentation, appendix A). For a failed connection libpq gives
-only the server's text, in the server's language. Known English texts select a specific hint, and those that a retry
-cannot solve are reported at the first attempt. Every other text becomes Unavailable, because a retry is harmless. Its
-hint depends on whether the server had already asked for a password.
+Errors with an SQLSTATE are mapped by it (PostgreSQL documentation, appendix A). A failed login has none, and is mapped
+by the kind of its refusal (login_refusal.py). A refusal that a retry cannot solve is reported at the first attempt.
+Every answer that is not understood becomes Unavailable, because a retry is harmless.
 """
 
 from __future__ import annotations
@@ -15,7 +14,8 @@ import psycopg
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Phrase
 from threefold.kernel.output.sql_text import identifier
-from threefold.postgres import pooler
+from threefold.postgres import maintenance, pooler
+from threefold.postgres.login_refusal import InvalidLogin, LoginUnavailable, RefusalKind, read_refusal
 
 BACKUP = "taking the base backup"
 # A role with a replication connection may take a base backup, so these codes refer to a file on the primary.
@@ -35,20 +35,25 @@ _HBA = (
     "; with Patroni or CloudNativePG, add it to their pg_hba list"
 )
 
-_REJECTIONS: tuple[tuple[str, str], ...] = (
-    (
-        r"password authentication failed|no password supplied",
-        f"check system.password, and the role in system.dsn; {_OR_CREATE}",
-    ),
-    (r"no pg_hba\.conf entry|pg_hba\.conf rejects|authentication failed", _HBA),
-    (r"role .* does not exist", f"on the primary:\n{_CREATE}"),
-    (r"permission denied to start WAL sender|must be superuser or replication role", _GRANT),
-    (r"database .* does not exist|is not permitted to log in", "check system.dsn"),
-)
-_TEMPORARY: tuple[tuple[str, str], ...] = (
-    (r"max_wal_senders|connection slots|too many (clients|connections)", "raise max_wal_senders or max_connections"),
-    (r"starting up|shutting down|recovery|is being copied", "it is retried automatically"),
-)
+_PASSWORD = f"check system.password, and the role in system.dsn; {_OR_CREATE}"
+_RETRIED = "it is retried automatically"
+_UNREACHABLE = "is it running, and is the address in system.dsn right?"
+
+# The hints for the refusals that a retry cannot solve.
+_REJECTIONS = {
+    RefusalKind.NO_PASSWORD: _PASSWORD,
+    RefusalKind.WRONG_PASSWORD: _PASSWORD,
+    RefusalKind.NO_HBA_LINE: _HBA,
+    RefusalKind.AUTH_METHOD: _HBA,
+    RefusalKind.NO_ROLE: f"on the primary:\n{_CREATE}",
+    RefusalKind.NO_REPLICATION_RIGHT: _GRANT,
+    RefusalKind.NO_DATABASE: "check system.dsn",
+    RefusalKind.NO_LOGIN_RIGHT: "check system.dsn",
+}
+
+
+class MissingRight(BadInput, kind="BadInput"):
+    """The role lacks a privilege for the command."""
 
 
 class MissingFile(Refused):
@@ -68,34 +73,29 @@ def of_connection(error: psycopg.Error) -> ThreefoldError:
 
     The result quotes libpq's message, which never contains the password.
     """
-    text = str(error)
-    if pooler.is_refusal(text):
-        return BadInput(f"a connection pooler rejected the connection: {one_line(text)}", hint=pooler.HINT)
-    for pattern, hint in _REJECTIONS:
-        if re.search(pattern, text):
-            return BadInput(f"the primary rejected the connection: {one_line(text)}", hint=_with_role(hint, error))
-    for pattern, hint in _TEMPORARY:
-        if re.search(pattern, text):
-            return Unavailable(f"the primary does not accept the connection now: {one_line(text)}", hint=hint)
-    connection = error.pgconn
-    if connection is not None and (connection.used_password or connection.needs_password):
+    text = one_line(str(error))
+    not_now = f"the primary does not accept the connection now: {text}"
+    if isinstance(error, maintenance.DatabaseLocked):
+        return Unavailable(not_now, hint=_RETRIED)
+    refusal = read_refusal(error)
+    if refusal is None or refusal.kind is RefusalKind.UNKNOWN:
+        return Unavailable(f"{Phrase.CANNOT_CONNECT}: {text}", hint=_UNREACHABLE)
+
+    if refusal.kind is RefusalKind.POOLER:
+        return InvalidLogin(f"a connection pooler rejected the connection: {text}", hint=pooler.HINT, refusal=refusal)
+    if refusal.kind in _REJECTIONS:
+        hint = _with_role(_REJECTIONS[refusal.kind], refusal.role)
+        return InvalidLogin(f"the primary rejected the connection: {text}", hint=hint, refusal=refusal)
+    if refusal.is_lasting:
         hint = "check the role, its password and the database in system.dsn, and the primary's pg_hba.conf"
-        hint = _with_role(f"{hint}; {_OR_CREATE}", error)
-        return Unavailable(f"the primary refused the connection: {one_line(text)}", hint=hint)
-    return Unavailable(
-        f"{Phrase.CANNOT_CONNECT}: {one_line(text)}",
-        hint="is it running, and is the address in system.dsn right?",
-    )
+        hint = _with_role(f"{hint}; {_OR_CREATE}", refusal.role)
+        return LoginUnavailable(f"the primary refused the connection: {text}", hint=hint, refusal=refusal)
+    hint = "raise max_wal_senders or max_connections" if refusal.is_full else _RETRIED
+    return LoginUnavailable(not_now, hint=hint, refusal=refusal)
 
 
-def is_refusal(error: ThreefoldError) -> bool:
-    """Decide whether the server answered and refused the login, so that waiting does not help."""
-    return isinstance(error, BadInput) or "pg_hba.conf" in error.message or "primary refused" in error.message
-
-
-def _with_role(hint: str, error: psycopg.Error) -> str:
-    """Replace the placeholder ``"<role>"`` in a hint by the role of the failed connection, if that is known."""
-    role = error.pgconn.user.decode(errors="replace") if error.pgconn is not None else ""
+def _with_role(hint: str, role: str) -> str:
+    """Fill the placeholder ``"<role>"`` of a hint, if the role is known."""
     return hint.replace('"<role>"', identifier(role)) if role else hint
 
 
@@ -111,7 +111,7 @@ def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa:
         case "42601" if "IDENTIFY_SYSTEM" in text:  # syntax_error
             return BadInput(f"{message}: the connection is not a replication connection", hint=pooler.HINT)
         case "42501":  # insufficient_privilege
-            return BadInput(message, hint=_GRANT)
+            return MissingRight(message, hint=_GRANT)
         case "55006":  # object_in_use
             return SlotInUse(
                 message, hint="another process streams from this slot, or its connection has not timed out yet"
@@ -126,7 +126,7 @@ def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa:
         case "58P01":  # undefined_file
             return MissingFile(message, hint="`threefold protect` continues with the WAL that the server still has")
     if sqlstate[:2] in {"08", "53", "57"} or not sqlstate:
-        return Unavailable(message, hint="it is retried automatically")
+        return Unavailable(message, hint=_RETRIED)
     return Refused(message, hint="see the primary's log file for details")
 
 

@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+import psycopg
 import pytest
 
 from tests.health.requirements.test_rules import GOOD, SETTINGS
@@ -13,8 +14,9 @@ from threefold.health.requirements.queries import judge, query_primary
 from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.finding import Severity
+from threefold.postgres.server_errors import of_connection
 from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.cluster_manager import Manager, PatroniVersion, Tool, recorded_manager
 from threefold.protect.primary.manager_advice import NAMES
@@ -32,7 +34,8 @@ synchronous_standby_names = 'ANY 1 ("db-2","db-3","db-1")'
 PATRONI = Manager(Tool.PATRONI, "one")
 LEADER = NodeFacts("a:1", manager=replace(PATRONI, replicas=("n2",)), settings=SETTINGS, slots=("threefold",))
 REPLICA = replace(LEADER, name="b:1", in_recovery=True, member="n2", manager=PATRONI)
-REJECTED = BadInput('no pg_hba.conf entry for replication connection from host "10.0.0.7", user "threefold"')
+NO_LINE = 'FATAL:  no pg_hba.conf entry for replication connection from host "10.0.0.7", user "threefold"'
+REJECTED = of_connection(psycopg.OperationalError(NO_LINE))
 
 
 async def _role(server: Cluster) -> str:
@@ -126,7 +129,7 @@ def test_a_catch_up_in_the_log_ends_the_reminder() -> None:
 
 
 def test_a_refused_tls_login_gets_a_line_for_tls_only() -> None:
-    refused = BadInput(f"{REJECTED.message}, SSL encryption")
+    refused = of_connection(psycopg.OperationalError(f"{NO_LINE}, SSL encryption"))
     assert "- hostssl replication t 10.0.0.7/32" in login_remedy(PATRONI, "t", refused, "replication")
 
 

@@ -4,7 +4,6 @@ import pytest
 
 from threefold.host.init.primary_steps import CommitSettings, released_names, wait_settings
 from threefold.kernel.errors import Refused
-from threefold.postgres.hba_refusal import access_line, client_address, is_access_rule
 
 AGENT = ["threefold_files"]
 
@@ -67,22 +66,3 @@ def test_another_standby_keeps_its_guarantee_and_blocks_no_new_commits() -> None
 )
 def test_the_release_removes_only_our_standbys(current: str, released: str | None) -> None:
     assert released_names(current) == released
-
-
-@pytest.mark.parametrize(
-    ("address", "line"),
-    [
-        ('"10.0.0.7"', 'hostssl all "a b" 10.0.0.7/32 scram-sha-256'),
-        ("»fd00::7«", 'hostssl all "a b" fd00::7/128 scram-sha-256'),
-        ('"[local]"', 'local all "a b" scram-sha-256'),
-    ],
-)
-def test_the_line_admits_the_address_that_the_server_saw(address: str, line: str) -> None:
-    error = f'connection to server at "10.0.0.1" failed: FATAL: no pg_hba.conf entry for host {address}, user "a b"'
-    assert is_access_rule(error)
-    assert access_line("all", "a b", client_address(error) or "", tls=True) == line
-
-
-def test_a_wrong_password_needs_no_line() -> None:
-    assert not is_access_rule('FATAL: password authentication failed for user "threefold"')
-    assert is_access_rule('FATAL: Peer authentication failed for user "threefold"')

@@ -16,12 +16,9 @@ from tests.support.postgres.cluster import BOTH, PASSWORD, Cluster, cluster
 from tests.support.waiting import HANG_S, until
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres import server_errors
+from threefold.postgres import login_refusal
 from threefold.postgres.replication.base_backup import BackupEnded, BackupStarted, BackupTablespace
-from threefold.postgres.replication.connection import (
-    ReplicationLink,
-    StreamEnd,
-)
+from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.slots import invalidated
 from threefold.postgres.replication.stream_messages import (
     ArchiveData,
@@ -292,7 +289,7 @@ async def test_refused_connections_have_a_hint_without_the_password(
             assert hint in raised.value.hint
             assert PASSWORD not in raised.value.message + raised.value.hint
         # A server with another language than English: its message text is not recognised.
-        monkeypatch.setattr(server_errors, "_REJECTIONS", ())
+        monkeypatch.setattr(login_refusal, "_PATTERNS", {})
         with pytest.raises(Unavailable, match="refused the connection") as foreign:
             await ReplicationLink.connect(cases[0][0], application_name="threefold")
         assert "password" in foreign.value.hint

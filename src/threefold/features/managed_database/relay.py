@@ -64,7 +64,6 @@ _GATHER_S: Final = 0.001
 HOST_PREFIX: Final = "@threefold-source-"
 _PORT: Final = 5432
 _LOGIN_TIMEOUT_S: Final = 10.0
-_LOGIN_REFUSED: Final = "invalid password for threefold source"
 _PARAMETERS: Final = (b"server_version", b"client_encoding", b"standard_conforming_strings", b"integer_datetimes")
 _STARTED: Final = "SELECT pg_postmaster_start_time()"
 
@@ -244,6 +243,7 @@ class SubscriptionRelay:
         self.was_used = False  # the subscription has logged in, so it depends on this process
         self._config = config
         self._clock = clock
+        self._refused_logins = 0
         self._error = "the relay is not listening"
         self._server_started: object = None  # identifies the worker's server among the hosts of a dsn
         self._connections: set[asyncio.Task[None]] = set()
@@ -280,6 +280,7 @@ class SubscriptionRelay:
         if not self.dsn:
             return self._error
         self._server_started = await copy.value(_STARTED)
+        refused_before = self._refused_logins
         try:
             async with copy.transaction(force_rollback=True):
                 await copy.rows("SET LOCAL log_min_messages = fatal")
@@ -290,7 +291,7 @@ class SubscriptionRelay:
         except psycopg.Error as error:
             if copy.closed:
                 raise
-            if _LOGIN_REFUSED not in str(error):
+            if self._refused_logins == refused_before:
                 return message_of(error)
         return ""
 
@@ -328,7 +329,8 @@ class SubscriptionRelay:
             parameters = await _read_startup(reader)
             _write_messages(writer, _PASSWORD_REQUEST)
             if not secrets.compare_digest(await _read_message(reader, b"p"), f"{self.password}\0".encode()):
-                raise Unavailable(_LOGIN_REFUSED)
+                self._refused_logins += 1
+                raise Unavailable("invalid password for threefold source")
         self.was_used = True
         return parameters.get("client_encoding", "UTF8")
 

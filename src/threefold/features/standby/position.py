@@ -17,7 +17,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.network.deadline import deadline
 from threefold.postgres import maintenance
-from threefold.postgres.server_errors import one_line
+from threefold.postgres.server_errors import of_connection, one_line
 from threefold.postgres.text_loader import with_text
 
 _TIMEOUT_S: Final = 5.0
@@ -139,7 +139,7 @@ class StandbyQueries:
             ) from None
         except psycopg.Error as error:
             await self.close()
-            raise _connection_error(one_line(str(error))) from None
+            raise _connection_error(error) from None
         except TimeoutError:
             await self.close()
             raise Unavailable(f"the standby did not answer within {_TIMEOUT_S:g} s") from None
@@ -154,9 +154,11 @@ class StandbyQueries:
 _GRANT_HINT: Final = "on the primary: GRANT pg_monitor TO the role of [system] dsn"
 
 
-def _connection_error(message: str) -> ThreefoldError:
-    """Turn a failed connection's message into BadInput if the login was rejected, and else into Unavailable."""
-    if "authentication failed" in message or "no pg_hba.conf entry" in message or "does not exist" in message:
+def _connection_error(error: psycopg.Error) -> ThreefoldError:
+    """Turn a failed connection into BadInput if the login was rejected, and else into Unavailable."""
+    message = one_line(str(error))
+    # A query on an open connection has an SQLSTATE, and is no login.
+    if error.sqlstate is None and isinstance(of_connection(error), BadInput):
         return BadInput(
             f"the standby rejected the connection: {message}",
             hint="allow the role of [system] dsn to connect from this machine: roles, passwords and pg_hba.conf are "

@@ -8,7 +8,6 @@ role that has them. Its password stays in memory, and outside of every connectio
 from __future__ import annotations
 
 import os
-import re
 import shlex
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -27,6 +26,7 @@ from threefold.kernel.postgres_versions import require_known
 from threefold.postgres import maintenance, server_errors
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.hosts import primary_dsn, sole_primary_dsn
+from threefold.postgres.login_refusal import LoginRefusal, RefusalKind, access_line, refusal_of
 
 _NO_PASSWORD_FILE: Final = f"{os.devnull}/none"  # libpq reads ~/.pgpass also for an empty password
 
@@ -42,16 +42,19 @@ _EXACT_TEXT: Final = {
 }
 _SETTINGS: Final = {**_EXACT_TEXT, "row_security": "off", "jit": "off", "idle_session_timeout": "0"}
 _OF_RECORDS: Final = "of [records] (by default of [system])"
+_CHECK_LOGIN: Final = f"check the role in dsn and the password {_OF_RECORDS}"
 _CONNECTION_HINTS: Final = {
-    r"password authentication failed|no password supplied|role .* does not exist": (
-        f"check the role in dsn and the password {_OF_RECORDS}"
-    ),
-    r"database .* does not exist": f"check the name in --database, or in dsn {_OF_RECORDS}",
-    r"permission denied for database": "on the primary: GRANT CONNECT ON DATABASE <database> TO <role>;",
+    RefusalKind.NO_PASSWORD: _CHECK_LOGIN,
+    RefusalKind.WRONG_PASSWORD: _CHECK_LOGIN,
+    RefusalKind.NO_ROLE: _CHECK_LOGIN,
+    RefusalKind.NO_DATABASE: f"check the name in --database, or in dsn {_OF_RECORDS}",
+    RefusalKind.NO_CONNECT_RIGHT: "on the primary: GRANT CONNECT ON DATABASE <database> TO <role>;",
 }
 _OWN_LOGIN: Final = frozenset({"user", "password", "passfile"})
-_NOT_ADMITTED: Final = re.compile(r"pg_hba\.conf|permission denied for database")
-_BAD_LOGIN: Final = re.compile(r"authentication failed|role .* does not exist|is not permitted to log in")
+_NOT_ADMITTED: Final = frozenset({RefusalKind.NO_HBA_LINE, RefusalKind.NO_CONNECT_RIGHT})
+_BAD_LOGIN: Final = frozenset(
+    {RefusalKind.AUTH_METHOD, RefusalKind.NO_ROLE, RefusalKind.NO_LOGIN_RIGHT, RefusalKind.AFTER_PASSWORD}
+)
 _PASSWORD_HINT: Final = "put the role's password into PGPASSWORD or ~/.pgpass, or type it on a terminal"  # noqa: S105
 
 
@@ -256,7 +259,8 @@ class LiveDatabase:
             try:
                 session = await stack.enter_async_context(self.session())
             except ThreefoldError as error:
-                if self.pinned or not re.search(r"database .* does not exist", error.message):
+                refusal = refusal_of(error)
+                if self.pinned or refusal is None or refusal.kind is not RefusalKind.NO_DATABASE:
                     raise
                 session = await stack.enter_async_context(self.session(maintenance.DATABASE))
             yield session
@@ -272,37 +276,33 @@ class LiveDatabase:
 
 def _connection_error(error: psycopg.Error, login: RoleLogin | None) -> ThreefoldError:
     """Explain a failed connection as an error with a hint. It is a `NeedsLogin` if another login can help."""
-    cause, text = server_errors.of_connection(error), server_errors.one_line(str(error))
-    hint, kind = _connection_hint(cause.message), RoleLoginRejected if isinstance(cause, BadInput) else AccessDenied
-    if login and "no password supplied" in text:
+    cause = server_errors.of_connection(error)
+    refusal = refusal_of(cause)
+    kind = refusal.kind if refusal else None
+    needs_login = RoleLoginRejected if isinstance(cause, BadInput) else AccessDenied
+    if login and kind is RefusalKind.NO_PASSWORD:
         return PasswordRequired(f"role {login.role} needs a password", role=login.role, hint=_PASSWORD_HINT)
-    if login and "password authentication failed" in text:
+    if login and kind is RefusalKind.WRONG_PASSWORD:
         message = f"wrong password for role {login.role}, or the role does not exist"
         return RoleLoginRejected(message, role=login.role, hint=f"check --role; {_PASSWORD_HINT}")
-    if _NOT_ADMITTED.search(text) and "password authentication failed" not in text:
-        return kind(cause.message, remedy=hint)
-    # A server with another language is recognised by its request for a password.
-    refused = cause.message.startswith("the primary refused")
-    if login and (refused or _BAD_LOGIN.search(text)):
-        message = f"cannot log in as role {login.role}: {text}"
-        return kind(message, role=login.role, hint=f"check --role and the primary's pg_hba.conf; {_PASSWORD_HINT}")
-    return type(cause)(cause.message, hint=hint)
+    if kind in _NOT_ADMITTED:
+        return needs_login(cause.message, remedy=_connection_hint(refusal))
+    if login and kind in _BAD_LOGIN:
+        message = f"cannot log in as role {login.role}: {server_errors.one_line(str(error))}"
+        hint = f"check --role and the primary's pg_hba.conf; {_PASSWORD_HINT}"
+        return needs_login(message, role=login.role, hint=hint)
+    cause.hint = _connection_hint(refusal)
+    return cause
 
 
-def _connection_hint(message: str) -> str:
-    """Return the advice that fits a connection error's ``message``, such as the line to add to pg_hba.conf."""
-    if entry := re.search(r'pg_hba\.conf .*?host "(.*?)", user "(.*?)", database "(.*?)"', message):
-        host, role, database = entry.groups()
-        line = f"hostssl {database} {role} {host}/{128 if ':' in host else 32}"
-        if host == "[local]":
-            line = f"local {database} {role}"
-        elif "SSL encryption" not in message:
-            line = line.replace("hostssl", "host", 1)
-        fallback = f"add `{line} scram-sha-256` to the primary's pg_hba.conf, then reload"
-    else:
-        fallback = f"check that the server runs, and dsn and password {_OF_RECORDS}"
-    # libpq tries again without TLS, so a pg_hba.conf error can follow the real cause.
-    return next((hint for pattern, hint in _CONNECTION_HINTS.items() if re.search(pattern, message)), fallback)
+def _connection_hint(refusal: LoginRefusal | None) -> str:
+    """Return the advice for a failed connection, such as the line to add to pg_hba.conf."""
+    if refusal and refusal.address:
+        line = access_line(refusal.database, refusal.role, refusal.address, tls=refusal.tls)
+        return f"add `{line}` to the primary's pg_hba.conf, then reload"
+    if refusal and refusal.kind in _CONNECTION_HINTS:
+        return _CONNECTION_HINTS[refusal.kind]
+    return f"check that the server runs, and dsn and password {_OF_RECORDS}"
 
 
 def error_text(error: psycopg.Error) -> str:

@@ -18,9 +18,13 @@ KINDS: Final = (forecast.ROLE, forecast.SLOTS, forecast.CERTIFICATE.rstrip("/"),
 async def check_forecast(context: Context) -> list[Finding]:
     """Return the warnings of the forecast (forecast.py), and name what did not answer."""
     primary, certificates = context.primary(), _certificates(context.settings)
-    found = await read_forecast(primary, certificates, context.parts.clock.now(), context.timeout_s)
-    if context.leader_is_elsewhere is not None:
-        found = forecast.for_observer(found, elsewhere=context.leader_is_elsewhere)
+    found = await read_forecast(
+        primary,
+        certificates,
+        context.parts.clock.now(),
+        context.timeout_s,
+        leader_is_elsewhere=context.leader_is_elsewhere,
+    )
     expected = [forecast.ROLE, forecast.SLOTS, *(forecast.CERTIFICATE + whose for whose in certificates)]
     if has_several(primary.dsn):
         expected.append(replica_order.SUBJECT)

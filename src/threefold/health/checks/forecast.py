@@ -61,17 +61,6 @@ def of_rejected_login(message: str, hint: str) -> Finding:
     return Finding(ROLE, Severity.WARNING, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
 
 
-def for_observer(forecast: Forecast, *, elsewhere: bool) -> Forecast:
-    """Remove from a forecast a rejected login that concerns only the asking process, and not the DRaaS server.
-
-    That is the case if the process has no password, or if pg_hba.conf does not admit it and it runs ``elsewhere``, on
-    another host than the DRaaS server.
-    """
-    text = reason.text if (reason := forecast.get(ROLE)) else ""
-    own = "no password supplied" in text or (elsewhere and "pg_hba.conf" in text)
-    return {subject: reason for subject, reason in forecast.items() if not (own and subject == ROLE)}
-
-
 def of_primary(outlook: PrimaryOutlook, own_slot: str) -> Forecast:
     """Predict from the primary's facts whether the role's password expires soon, or a slot keeps too much WAL."""
     return {ROLE: _of_password(outlook), SLOTS: next(_of_slots(outlook, own_slot), None)}

@@ -16,8 +16,9 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.health.checks import forecast, replica_order
 from threefold.health.checks.forecast import Forecast, PrimaryOutlook, Slot
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.login_refusal import RefusalKind, is_refusal, refusal_of
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.sql import read_only_session
@@ -39,17 +40,24 @@ SELECT current_user AS role, pg_size_bytes(current_setting('max_wal_size'))::flo
 
 
 async def read_forecast(
-    primary: PrimaryAddress, certificates: Mapping[str, str | Path], now: datetime, timeout_s: float
+    primary: PrimaryAddress,
+    certificates: Mapping[str, str | Path],
+    now: datetime,
+    timeout_s: float,
+    *,
+    leader_is_elsewhere: bool | None = None,
 ) -> Forecast:
     """Measure what will stop the protection later: the role's login, slots, certificates and sort orders.
 
     ``certificates`` maps an owner's name to an https URL or a PEM file. A subject that does not answer in time is left
-    out of the result.
+    out of the result. ``leader_is_elsewhere`` says whether the DRaaS server runs on another host than this process, and
+    is None in the DRaaS server.
     """
     places = {**certificates, **_of_connection(primary.dsn)}
     reading_ends = asyncio.gather(*(_end_of(place, primary, timeout_s) for place in places.values()))
     reading_nodes = replica_order.of_nodes(primary.dsn, _SESSION, timeout_s)
-    of_primary, of_nodes, ends = await asyncio.gather(_of_primary(primary, timeout_s), reading_nodes, reading_ends)
+    reading_primary = _of_primary(primary, timeout_s, leader_is_elsewhere)
+    of_primary, of_nodes, ends = await asyncio.gather(reading_primary, reading_nodes, reading_ends)
     known = {whose: end for whose, end in zip(places, ends, strict=True) if end is not None}
     return {
         **of_primary,
@@ -70,7 +78,7 @@ async def read_primary_outlook(dsn: str, timeout_s: float) -> PrimaryOutlook:
     return PrimaryOutlook(row["role"], row["expires_s"], slots, row["max_wal_bytes"], row["rate"] or 0.0, free)
 
 
-async def _of_primary(primary: PrimaryAddress, timeout_s: float) -> Forecast:
+async def _of_primary(primary: PrimaryAddress, timeout_s: float, leader_is_elsewhere: bool | None) -> Forecast:
     """Return the forecast for our role and the slots, after trying both an SQL and a replication login."""
 
     async def log_in_for_replication() -> None:
@@ -85,9 +93,23 @@ async def _of_primary(primary: PrimaryAddress, timeout_s: float) -> Forecast:
     for error in (each for each in (login, outlook) if isinstance(each, BaseException)):
         if not isinstance(error, ThreefoldError):
             raise error
-        if isinstance(error, BadInput) or error.message.startswith("the primary refused"):  # in another language
-            return {**found, forecast.ROLE: forecast.of_rejected_login(error.message, error.hint)}
+        if not is_refusal(error):
+            continue
+        if leader_is_elsewhere is not None and _concerns_only_observer(error, elsewhere=leader_is_elsewhere):
+            return {subject: reason for subject, reason in found.items() if subject != forecast.ROLE}
+        return {**found, forecast.ROLE: forecast.of_rejected_login(error.message, error.hint)}
     return found
+
+
+def _concerns_only_observer(error: ThreefoldError, *, elsewhere: bool) -> bool:
+    """Decide whether a refused login says nothing about the login of the DRaaS server.
+
+    That is the case if this process has no password, or if pg_hba.conf does not admit it and it runs ``elsewhere``, on
+    another host than the DRaaS server.
+    """
+    refusal = refusal_of(error)
+    kind = refusal.kind if refusal else None
+    return kind is RefusalKind.NO_PASSWORD or (elsewhere and kind is RefusalKind.NO_HBA_LINE)
 
 
 def _free_bytes(folder: str, started: int) -> float | None:

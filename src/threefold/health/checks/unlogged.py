@@ -9,7 +9,7 @@ from typing import Final
 from threefold.health.checks.context import Context
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.postgres.server_errors import is_refusal
+from threefold.postgres.login_refusal import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.protect.applications.acceptance import accept_hint, accepts
 

@@ -13,7 +13,7 @@ from typing import Final
 from threefold.health.requirements.rules import names_remedy
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.postgres.hba_refusal import access_line, client_address, is_access_rule
+from threefold.postgres.login_refusal import access_line, is_by_access_rule, refusal_of
 from threefold.protect.primary import manager_advice as advice
 from threefold.protect.primary.cluster_manager import Manager, Tool, is_ours
 from threefold.protect.primary.commit_rules import listed_standbys, our_ack_is_required
@@ -62,13 +62,12 @@ def with_catch_up(findings: Sequence[Finding], replica: str) -> list[Finding]:
 
 def login_remedy(manager: Manager | None, role: str, error: ThreefoldError, database: str) -> str:
     """Return the remedy for a refused login: the manager's steps if pg_hba.conf is the cause, else the hint."""
-    if manager is None or not is_access_rule(error.message):
+    refusal = refusal_of(error)
+    if manager is None or refusal is None or not refusal.is_by_access_rule:
         return error.hint
-    address = client_address(error.message)
-    tls = "SSL encryption" in error.message
-    if address is None:
+    if not refusal.address:
         return "add " + advice.admit(manager, [f"host {database} ROLE ADDRESS scram-sha-256"])
-    return "add " + advice.admit(manager, [access_line(database, role, address, tls=tls)])
+    return "add " + advice.admit(manager, [access_line(database, role, refusal.address, tls=refusal.tls)])
 
 
 def one_address(manager: Manager, host: str) -> str:
@@ -132,7 +131,7 @@ def _node(facts: Facts, node: NodeFacts, us: str, broken: Severity) -> Iterator[
     if len(facts.nodes) == 1 or not (node.error or node.in_recovery):
         return
     if error := node.error or node.replication_error:
-        refused = isinstance(error, BadInput) or is_access_rule(error.message)
+        refused = isinstance(error, BadInput) or is_by_access_rule(error)
         effect = "Threefold could not follow its promotion" if refused else "it was not checked"
         remedy = login_remedy(facts.manager, facts.role, error, "all" if node.error else "replication")
         severity = Severity.CRITICAL if refused and facts.manager else Severity.WARNING

@@ -42,6 +42,7 @@ from threefold.kernel.output.sql_text import identifier
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
+from threefold.postgres.login_refusal import RefusalKind, read_refusal
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.known_applications import Application, presets
@@ -447,7 +448,11 @@ def _open_first(parameters: dict[str, str], databases: Sequence[str]) -> _Connec
             if not maintenance.may_depend_on_database(error):
                 raise
             errors.append(error)
-    raise next((error for error in errors if "password" in str(error)), errors[0])
+    for failure in errors:
+        refusal = read_refusal(failure)
+        if refusal and refusal.kind in {RefusalKind.NO_PASSWORD, RefusalKind.WRONG_PASSWORD}:
+            raise failure
+    raise errors[0]
 
 
 def _open(parameters: dict[str, str]) -> _Connection:

@@ -23,10 +23,9 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import in_image
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
-from threefold.postgres.hba_refusal import SOCKET, access_line, client_address, is_access_rule
+from threefold.postgres.login_refusal import SOCKET, access_line, is_by_access_rule, is_refusal, refusal_of
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
-from threefold.postgres.server_errors import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.agent_links import STAND_IN
 from threefold.protect.primary.cluster_manager import Manager
@@ -205,9 +204,9 @@ class ExistingPrimary:
             if is_refusal(error):  # `threefold check` reports the others, such as max_wal_senders
                 errors["replication"] = error
         refused = {
-            name: each.message for name, each in errors.items() if password_is_right or is_access_rule(each.message)
+            name: refusal_of(each) for name, each in errors.items() if password_is_right or is_by_access_rule(each)
         }
-        seen = next(filter(None, map(client_address, refused.values())), None)
+        seen = next((each.address for each in refused.values() if each and each.address), None)
         address = seen or await asyncio.to_thread(self._own_address) if refused else ""
         if address and in_image():
             address = _own_network(address) or address

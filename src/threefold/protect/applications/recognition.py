@@ -9,7 +9,7 @@ from math import inf
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import database_name
-from threefold.postgres.server_errors import is_refusal
+from threefold.postgres.login_refusal import is_refusal
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.protect.applications.known_applications import Application, presets
 
@@ -64,7 +64,6 @@ async def recognise(dsn: str, *, timeout_s: float = 10, within_s: float = inf) -
             is_for_maintenance = database == maintenance.DATABASE and database != database_name(dsn)
             if not (is_for_maintenance and is_refusal(error)):  # pg_hba.conf often admits only the application's
                 unseen.append(database)
-            lacks_right = is_refusal(error) or "permission denied" in error.message
-            if isinstance(error, Unavailable) and not lacks_right:
+            if isinstance(error, Unavailable) and not is_refusal(error):
                 silent.append(database)
     return Recognised(tuple(filter(None, found)), tuple(unseen), tuple(silent))

@@ -15,8 +15,10 @@ from typing import Final, Protocol
 
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import Progress
+from threefold.postgres.login_refusal import refusal_of
 from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import SystemIdentity
+from threefold.postgres.server_errors import MissingRight
 from threefold.postgres.sql import read_only_session
 
 _STANDBY_HINT: Final = "`threefold status` shows the standby; to do without it: `threefold snapshot --from primary`"
@@ -61,11 +63,14 @@ def standby_errors() -> Iterator[None]:
     try:
         yield
     except Unavailable as error:
-        hint = error.hint if "max_wal_senders" in error.hint else _STANDBY_HINT
+        refusal = refusal_of(error)
+        hint = error.hint if refusal and refusal.is_full else _STANDBY_HINT
         raise StandbyUnavailable(_of_standby(error.message), hint=_of_standby(hint)) from None
     except ThreefoldError as error:
         error.message = _of_standby(error.message)
-        if "ROLE" not in error.hint:  # a standby gets its roles from the primary
+        refusal = refusal_of(error)
+        is_about_role = not refusal.is_by_access_rule if refusal else isinstance(error, MissingRight)
+        if not is_about_role:  # a standby gets its roles from the primary
             error.hint = _of_standby(error.hint)
         raise
 

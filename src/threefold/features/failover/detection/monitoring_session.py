@@ -30,6 +30,7 @@ from threefold.kernel.network.deadline import shut_down
 from threefold.kernel.output.words import first_line
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.login_refusal import read_refusal
 from threefold.postgres.text_loader import with_text
 
 APPLICATION_NAME: Final = "threefold sentinel"
@@ -197,16 +198,14 @@ async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
 
     If the server itself has refused, ``probe`` asks it for the SQLSTATE.
     """
-    text = str(error)
-    # Only messages of the server begin with a severity. Those of libpq are network errors and contain the host.
-    server_message = re.search(r"[A-Z]{4,}: {2}(.+)", text)
-    if server_message is None and not re.search(r"FATAL|SCRAM|password|authentication|SSL", text):
+    refusal = read_refusal(error) if isinstance(error, psycopg.Error) else None
+    answer = refusal.answer if refusal else ""
+    # libpq's own errors are those of the network, unless they show that the login had begun.
+    if not answer and not re.search(r"FATAL|SCRAM|password|authentication|SSL", str(error)):
         return SessionFailed(ServerCondition.UNKNOWN, "")
     code = await probe.refusal_sqlstate()
     if code == STARTING:
         return SessionFailed(ServerCondition.STARTING, "starting up, shutting down or recovering")
-    if code == FULL or re.search(r"connection slots|too many (clients|connections)", text):
+    if code == FULL or (refusal and refusal.is_full):
         return SessionFailed(ServerCondition.FULL, "no connection left")
-    return SessionFailed(
-        ServerCondition.SHUT_TO_US, server_message[1].strip() if server_message else "password or encryption rejected"
-    )
+    return SessionFailed(ServerCondition.SHUT_TO_US, answer or "password or encryption rejected")

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 import secrets
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -28,6 +27,7 @@ from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
+from threefold.postgres.login_refusal import RefusalKind, read_refusal
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.sql import Row, read_only_session
 from threefold.protect.applications.recognition import Recognised, recognise
@@ -154,7 +154,9 @@ def _try(given: dict[str, str], dialogue: Dialogue, *, typed: bool = False) -> s
     except psycopg.Error as error:
         connection, text = error.pgconn, one_line(str(error))
         asked = connection is not None and (connection.needs_password or connection.used_password)
-        wrong = typed and "password authentication failed" in text
+        refusal = read_refusal(error)
+        kind = refusal.kind if refusal else None
+        wrong = typed and kind is RefusalKind.WRONG_PASSWORD
         if wrong or (asked and "password" not in given):
             user = given.get("user", "the database's user")
             if wrong:
@@ -162,10 +164,10 @@ def _try(given: dict[str, str], dialogue: Dialogue, *, typed: bool = False) -> s
             if password := dialogue.ask(f"Password of {user}", secret=True):
                 given["password"] = password
                 return _try(given, dialogue, typed=True)
-        if re.search(r'database ".*" does not exist', text):
+        if kind is RefusalKind.NO_DATABASE:
             raise BadInput(f"cannot connect to the database: {text}", hint="check its name in --database") from None
-        if asked or re.search(r"pg_hba\.conf|authentication failed|does not exist", text):
-            return text.rpartition(" failed: ")[2].removeprefix("FATAL:").removeprefix("fe_sendauth:").strip()
+        if refusal and (asked or refusal.is_lasting):
+            return refusal.answer or text
         hint = "is it running, and are the host and port in --database right?"
         raise Unavailable(f"cannot connect to the database: {text}", hint=hint) from None
     return ""

@@ -30,6 +30,7 @@ from threefold.kernel.output.words import first_line
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
+from threefold.postgres.login_refusal import is_by_access_rule
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.database_pattern import includes, is_pattern
@@ -222,7 +223,7 @@ async def _shows_tables(dsn: str, database: str, query: str) -> bool:
         async with read_only_session(dsn, dbname=database, application_name=_APPLICATION_NAME) as sql:
             return bool(await sql.rows(_TABLES, _possible_tables(query)))
     except ThreefoldError as error:
-        if isinstance(error, BadInput) or "pg_hba.conf" in error.message:
+        if isinstance(error, BadInput) or is_by_access_rule(error):
             return False
         raise
 
