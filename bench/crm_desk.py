@@ -29,7 +29,7 @@ from bench.rig import Rig
 from threefold.kernel.clock import SystemClock
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
 from threefold_crm.request_context import Tx

@@ -26,8 +26,8 @@ from bench.crm_data import Size, name_of, names
 from bench.crm_load import LoadRequest, RequestFactory
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.authentication import token_digest
-from threefold_crm.model.actor import Actor, Role
-from threefold_crm.model.paging import PagePosition
+from threefold_crm.model.list_query import PagePosition
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.sql.database import SESSION, Database
 
 # The operations, and the highest rate per second for which proofs are prepared.

@@ -18,7 +18,7 @@ from uuid import UUID
 import psycopg
 from fastapi import Depends, Request
 
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 
 Row = dict[str, Any]
 Connection = psycopg.AsyncConnection[Row]

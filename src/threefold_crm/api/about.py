@@ -17,7 +17,7 @@ from threefold_crm.api.models import KIND, ResponseModel
 from threefold_crm.api.operations import Call, Param, SuccessResponse, operation
 from threefold_crm.datalog import feed
 from threefold_crm.model import permissions
-from threefold_crm.model.actor import Role
+from threefold_crm.model.permissions import Role
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row

@@ -15,14 +15,14 @@ from threefold.kernel.errors import BadInput, NotFound
 from threefold_crm.api import models, replies
 from threefold_crm.api.operations import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.model import permissions
-from threefold_crm.model.database_errors import translate_error
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
-from threefold_crm.notifications import delivery
+from threefold_crm.notifications import inbox
 from threefold_crm.records import service as records
 from threefold_crm.records.recycle_bin import with_dependents
 from threefold_crm.request_context import Reply, Tx
 from threefold_crm.sql import locks
+from threefold_crm.sql.database import translate_error
 
 _ITEM_ERRORS: Final = (BadInput, Forbidden, Conflict, Stale, NotFound)
 
@@ -113,7 +113,7 @@ def _bulk_operation(kind: RecordType) -> Operation:
     )
     async def run_items(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
-            async with delivery.together(tx):
+            async with inbox.notify_together(tx):
                 return replies.value({"items": await all_or_nothing(tx, kind, call.body.items)})
 
         return replies.response(await call.ctx.write(work))

@@ -13,7 +13,7 @@ from threefold_crm.api import replies
 from threefold_crm.api.models import ResponseModel
 from threefold_crm.api.operations import Call, SuccessResponse, operation
 from threefold_crm.model import permissions
-from threefold_crm.readiness.incidents import incidents, review
+from threefold_crm.readiness.incidents import opening, review
 
 _MAX_LISTED: Final = 200
 
@@ -85,7 +85,7 @@ class IncidentReview(ResponseModel):
 )
 async def _list_incidents(call: Call) -> Response:
     async with call.ctx.read() as connection:
-        rows = await incidents.listed(connection, _MAX_LISTED)
+        rows = await opening.listed(connection, _MAX_LISTED)
     return replies.response(replies.value({"items": [review.facts(row) for row in rows]}))
 
 
@@ -101,7 +101,7 @@ async def _list_incidents(call: Call) -> Response:
 )
 async def _get_review(call: Call) -> Response:
     async with call.ctx.read() as connection:
-        figures = await review.figures(connection, await incidents.leading(connection, call.id))
+        figures = await review.figures(connection, await opening.leading(connection, call.id))
     return replies.response(replies.value(figures))
 
 

@@ -13,7 +13,7 @@ from threefold_crm.api import replies
 from threefold_crm.api.models import ResponseModel
 from threefold_crm.api.operations import Call, SuccessResponse, operation
 from threefold_crm.model import permissions
-from threefold_crm.readiness.plan import export, reading
+from threefold_crm.readiness.plan import export
 from threefold_crm.readiness.plan.contents import agreement_state
 from threefold_crm.services import edge_services_of
 
@@ -117,7 +117,7 @@ class WholePlan(ResponseModel):
 )
 async def _get_plan(call: Call) -> Response:
     async with call.ctx.read() as connection:
-        plan = await reading.read_plan(connection)
+        plan = await export.read_plan(connection)
     agreements = [{**row, "state": agreement_state(row, plan.today)} for row in plan.agreements]
     lists = (
         ("board", PlanMember, plan.board),

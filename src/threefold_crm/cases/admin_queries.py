@@ -14,7 +14,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.request_context import Connection, Row
 
 COUNT_LIMIT: Final = 1000

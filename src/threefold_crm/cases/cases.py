@@ -20,8 +20,8 @@ from threefold_crm.clocks.policies import clocks
 from threefold_crm.mail_out import copies, overview, queue, refusals
 from threefold_crm.mail_out import queue as mail_queue
 from threefold_crm.model import permissions
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, RecordType
 from threefold_crm.model.validation import validate_new
 from threefold_crm.records import service as records

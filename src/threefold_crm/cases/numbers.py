@@ -18,7 +18,7 @@ from psycopg import sql
 
 from threefold_crm.clocks import case_states
 from threefold_crm.model import list_query
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES
 from threefold_crm.request_context import Connection
 from threefold_crm.sql import repository

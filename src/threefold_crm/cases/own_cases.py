@@ -11,8 +11,8 @@ from uuid import UUID
 
 from psycopg import sql
 
-from threefold_crm.model.actor import Actor
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RecordType
 from threefold_crm.request_context import Connection, Row
 

@@ -20,7 +20,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold_crm.clocks import case_clocks, case_states
 from threefold_crm.clocks.policies import policy_of
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import events
 from threefold_crm.request_context import Row, Tx

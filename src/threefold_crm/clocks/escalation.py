@@ -11,9 +11,9 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.clocks import answer_clocks, case_states
 from threefold_crm.clocks.policies import policy_of
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import CASES, RECORD_TYPES
-from threefold_crm.notifications import delivery, events, inbox
+from threefold_crm.notifications import events, inbox
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import repository
 from threefold_crm.sql.database import Database
@@ -59,7 +59,7 @@ async def escalation(database: Database, clock: Clock, every: float = EVERY_S) -
     while True:
         try:
             await answer_clocks.settle(database)
-            async with database.write(SYSTEM, "overdue") as tx, delivery.together(tx):
+            async with database.write(SYSTEM, "overdue") as tx, inbox.notify_together(tx):
                 found = await escalate_due(tx)
                 await inbox.expire(tx)
             if found:

@@ -25,7 +25,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
 from threefold_crm.datalog.presence import Presence, Visit
-from threefold_crm.model.actor import SYSTEM, Actor
+from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import CUSTOMER_READABLE
 from threefold_crm.request_context import Change
 from threefold_crm.sql.database import Database

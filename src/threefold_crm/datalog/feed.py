@@ -12,7 +12,7 @@ import binascii
 
 from threefold.kernel.errors import BadInput
 from threefold_crm.model import permissions
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.request_context import Connection, Row
 
 MAX_CHANGES = 1000

@@ -15,7 +15,7 @@ from psycopg import sql
 
 from threefold.kernel.errors import Damaged, NotFound
 from threefold_crm.datalog import history
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RecordType
 from threefold_crm.request_context import Connection, Row
 from threefold_crm.sql import repository

@@ -25,8 +25,8 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.words import moment
 from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
 from threefold_crm.desk import clearing, feed
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Forbidden
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.incidents import tables
 from threefold_crm.readiness.incidents.timeline import file_entries
 from threefold_crm.records import merge

@@ -19,7 +19,7 @@ from psycopg.types.json import Jsonb
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
-from threefold_crm.model.actor import SYSTEM, Actor
+from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.request_context import Connection, Row
 from threefold_crm.sql.database import Database
 

@@ -43,7 +43,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.errors import BadProof, Unauthenticated
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.request_context import Connection, Row
 
 _SEEN_EVERY: Final = timedelta(seconds=60)

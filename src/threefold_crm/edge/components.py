@@ -30,7 +30,7 @@ from threefold_crm.edge.request_context import ConnectionLimit
 from threefold_crm.edge.running_requests import RunningRequests
 from threefold_crm.edge.sessions import Lifetimes
 from threefold_crm.edge.site_status import SELECT_STATE, SiteInfo, SiteStatus
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection
 from threefold_crm.sql.database import Database
 

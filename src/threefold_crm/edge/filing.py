@@ -36,8 +36,8 @@ from threefold_crm.edge import deferrable, idempotency, intake, rejected_intakes
 from threefold_crm.edge.audit import AuditBuffer, AuditEntry
 from threefold_crm.edge.deferrable import Envelope
 from threefold_crm.edge.intake import DeferredRequests, IntakeStores
-from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.request_context import Connection, Reply, Tx, Work
 from threefold_crm.sql.database import Database
 

@@ -41,8 +41,8 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold_crm.edge import deferrable, idempotency, rejected_intakes
 from threefold_crm.edge.deferrable import PIECE_BYTES, Envelope
 from threefold_crm.edge.errors import TooLarge, TooMany
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Invalid, NotSaved
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.uuid7 import uuid7
 from threefold_crm.request_context import Connection, Row, Tx, Work
 from threefold_crm.sql.database import Database

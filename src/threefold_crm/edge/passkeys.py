@@ -35,8 +35,8 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.edge.authentication import token_digest
 from threefold_crm.edge.errors import BadCredentials
 from threefold_crm.edge.headers import Origin
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql.database import Database
 

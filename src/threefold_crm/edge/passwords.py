@@ -20,8 +20,8 @@ from argon2 import PasswordHasher
 from argon2.exceptions import InvalidHashError, VerificationError
 
 from threefold_crm.edge.errors import BadCredentials, TooMany
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql.database import Database
 

@@ -9,7 +9,7 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.edge.deferrable import Envelope, content_of
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.request_context import Connection, Row, Tx
 
 

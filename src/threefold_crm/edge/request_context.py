@@ -24,8 +24,8 @@ from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.errors import TooMany
 from threefold_crm.edge.intake import DeferrableRequest, Deferred, DeferredRequests
 from threefold_crm.edge.request_body import RequestBody
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import NotSaved
+from threefold_crm.model.permissions import Actor
 from threefold_crm.request_context import Connection, Reply, Work
 from threefold_crm.sql.database import Database
 

@@ -18,8 +18,8 @@ from threefold_crm.edge.audit import AuditEntry, add
 from threefold_crm.edge.authentication import Session
 from threefold_crm.edge.components import Edge
 from threefold_crm.edge.errors import BadCredentials, TooMany
-from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.request_context import Connection, Row
 
 router = APIRouter()

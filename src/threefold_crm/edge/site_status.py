@@ -15,8 +15,14 @@ from typing import Any, Final, Protocol
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.intake import DeferredRequests
 from threefold_crm.edge.read_only_state import ReadOnlyState
-from threefold_crm.model.protection import ProtectionState
-from threefold_crm.model.serving_site import OPEN_INCIDENTS, UNNAMED, Outage, ServingSite, open_incidents
+from threefold_crm.model.serving_site import (
+    OPEN_INCIDENTS,
+    UNNAMED,
+    Outage,
+    ProtectionState,
+    ServingSite,
+    open_incidents,
+)
 from threefold_crm.request_context import Tx
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.server_monitor import ServerMonitor

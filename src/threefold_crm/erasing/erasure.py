@@ -29,8 +29,8 @@ from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.mail_in import forwards, mime, parser, stored
 from threefold_crm.mail_out import refusals
 from threefold_crm.model import permissions
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Change, Row, Tx
 from threefold_crm.sql.database import Database
 

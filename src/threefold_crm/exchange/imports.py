@@ -43,8 +43,8 @@ from threefold_crm.exchange.import_values import Reading
 from threefold_crm.exchange.ticket_plan import TicketLoader, TicketPlan
 from threefold_crm.exchange.value_counts import key_of
 from threefold_crm.model import permissions
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.request_context import Change, Connection, Row, Tx
 from threefold_crm.sql.database import Database

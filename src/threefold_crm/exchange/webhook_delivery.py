@@ -31,8 +31,8 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold_crm.datalog import feed
 from threefold_crm.exchange import webhook_rules
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql.database import Database
 

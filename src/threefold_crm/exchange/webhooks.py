@@ -19,7 +19,7 @@ from threefold_crm.exchange import webhook_rules
 from threefold_crm.exchange.webhook_rules import SIGNINGS, STANDARD
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Connection, Row, Tx
 

@@ -31,7 +31,7 @@ from threefold_crm.mail_out import copies, queue, threads
 from threefold_crm.mail_out.threads import CaseKey
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.notifications import delivery
+from threefold_crm.notifications import inbox
 from threefold_crm.records import attachments
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Change, Row, Tx
@@ -92,7 +92,7 @@ async def file(
         return Filed(Outcome.ERASED)
     try:
         # A savepoint. Notifications come last, because they read the sender from the stored row.
-        async with tx.connection.transaction(), delivery.together(tx):
+        async with tx.connection.transaction(), inbox.notify_together(tx):
             mail = parser.from_author(mail, own_addresses)
             key = await case_of(tx, mail)
             mail = await accepted_lists.admit(tx, mail, own_addresses, has_case=key is not None)

@@ -34,7 +34,7 @@ from threefold.kernel.report import log_event
 from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_in.bounces import Category, Finding
 from threefold_crm.mail_in.parser import HEAD_SIZE, MAX_MESSAGE_SIZE, Mail
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Change
 from threefold_crm.sql.database import Database
 

@@ -16,7 +16,7 @@ from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.notifications import delivery
+from threefold_crm.notifications import inbox
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Change, Row, Tx
 
@@ -88,7 +88,7 @@ async def file_anyway(tx: Tx, id_: UUID, customer: str = "") -> Filed:
     if await filing.is_employees_own(tx, mail, key):
         mail, key = await addressing.forward_for_customer(tx, mail, customer, ours), None
     await senders.restore_contact(tx, mail.sender)
-    async with delivery.together(tx):
+    async with inbox.notify_together(tx):
         filed = await filing.enter(tx, mail, key, own, receipt=False)
         await filing.store(tx, mail, filed, row["arrived_at"], ours)
     return filed

@@ -8,7 +8,7 @@ from typing import Final
 from uuid import UUID
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.request_context import Connection, Row
 
 PAGE_SIZE: Final = 50

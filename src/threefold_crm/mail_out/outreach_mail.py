@@ -23,7 +23,7 @@ from uuid import UUID
 from threefold.kernel.errors import Unavailable
 from threefold_crm.mail_out import refusals
 from threefold_crm.model import opt_outs
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Change, Connection, Row, Tx
 from threefold_crm.sql.database import Database
 

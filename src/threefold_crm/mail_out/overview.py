@@ -11,7 +11,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.mail_out import copies, recipients, refusals
 from threefold_crm.mail_out.queue import LIVE_KIND
 from threefold_crm.model.errors import Conflict
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.request_context import Change, Connection, Row, Tx
 
 STATES: Final = ("waiting", "sent", "failed")  # the filters of the list

@@ -37,7 +37,7 @@ from threefold_crm.mail_out.compose import Composed, Identity, compose
 from threefold_crm.mail_out.journal import Accepted, SentJournal
 from threefold_crm.mail_out.refusals import Outcome, Result
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql.database import Database
 

@@ -1,8 +1,8 @@
-"""Parses amounts of money and whole numbers as people and spreadsheets write them.
+"""Amounts of money and whole numbers as people and spreadsheets write them: parses both, and formats money. Pure.
 
-A text is read only if it has one meaning. Every function raises `InvalidValue` with the cause otherwise. ``decimal`` is
-the decimal mark ("." or ","), if the caller knows it. It decides only texts such as ``1,234`` that have two meanings.
-Pure.
+A text is read only if it has one meaning. Every function that reads raises `InvalidValue` with the cause otherwise.
+``decimal`` is the decimal mark ("." or ","), if the caller knows it. It decides only texts such as ``1,234`` that have
+two meanings.
 """
 
 from __future__ import annotations
@@ -64,6 +64,8 @@ _GROUPED: Final = re.compile(
     r"|[1-9][0-9]?(?:,[0-9]{2})+,[0-9]{3}"  # India: 12,34,567
 )
 _SHORTENED: Final = re.compile(r"[+-]?[0-9]+(?:[.,][0-9]+)?[eE][+-]?[0-9]{1,3}")
+
+_SHOWN_SIGNS: Final = {"EUR": "€", "USD": "$", "GBP": "£", "JPY": "¥", "INR": "₹"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,3 +182,12 @@ def _currency_codes() -> frozenset[str]:
     from babel.numbers import list_currencies  # noqa: PLC0415 - slow to import
 
     return frozenset(list_currencies())
+
+
+def money(cents: int | None, currency: str = "EUR") -> str:
+    """Format an amount, such as ``€ 1,299.99``. A currency without a known symbol is shown by its code."""
+    if cents is None:
+        return ""
+    sign = "-" if cents < 0 else ""
+    whole, rest = divmod(abs(cents), 100)
+    return f"{sign}{_SHOWN_SIGNS.get(currency, currency)} {whole:,}.{rest:02d}"

@@ -3,21 +3,64 @@
 records.py calls these functions after each write, so they cover the pages, the API and incoming e-mail alike. A case
 concerns its assignee and its watchers. Without an assignee, a customer's message also concerns the last employee who
 answered.
+
+A text mentions a colleague with @Name. Case, accents and the amount of white space do not matter. The longest full name
+wins. A first name alone counts if only one colleague has it. The @ of an e-mail address or a URL is no mention.
 """
 
 from __future__ import annotations
 
+import re
+import unicodedata
+from collections.abc import Mapping
 from typing import Final
 from uuid import UUID
 
 from psycopg import sql
 
 from threefold_crm.model.record_types import CASES
-from threefold_crm.notifications import event_types, inbox, mentions, unread
-from threefold_crm.notifications.delivery import Notice, notify
+from threefold_crm.notifications import event_types, inbox, unread
+from threefold_crm.notifications.inbox import Notice, notify
 from threefold_crm.request_context import Change, Row, Tx
 
+_AT: Final = re.compile(r"(?<![\w@/])@(?=\w)")
+_GOES_ON: Final = re.compile(r"\w|[-.@]\w")  # the text has a longer name, a domain or an address
+# Letters without a decomposition in Unicode, and the typographic apostrophe.
+_PLAIN: Final = str.maketrans("\u0142\u00f8\u0111\u00f0\u0131\u2019", "loddi'")
+
 _ACTIVITY: Final = "activity"  # the live event for a new message, which may leave its case unchanged
+
+
+def has_mention(text: str) -> bool:
+    """Whether the text may mention someone. Most texts do not, and then need no list of names."""
+    return _AT.search(text) is not None
+
+
+def mentioned(text: str, people: Mapping[UUID, str]) -> set[UUID]:
+    """The ids of the mentioned people. ``people``: the full name for each id."""
+    ids_by_name = _ids_by_name(people)
+    lengths = sorted({len(name) for name in ids_by_name}, reverse=True)
+    plain = _plain(text)
+    found: set[UUID] = set()
+    for at in _AT.finditer(plain):
+        names = (plain[at.end() : at.end() + n] for n in lengths if not _GOES_ON.match(plain, at.end() + n))
+        found.update(next((ids_by_name[name] for name in names if name in ids_by_name), ()))
+    return found
+
+
+def _ids_by_name(people: Mapping[UUID, str]) -> dict[str, list[UUID]]:
+    full: dict[str, list[UUID]] = {}
+    first: dict[str, list[UUID]] = {}
+    for id_, name in people.items():
+        if plain := _plain(name):
+            full.setdefault(plain, []).append(id_)
+            first.setdefault(plain.partition(" ")[0], []).append(id_)
+    return {name: ids for name, ids in first.items() if len(ids) == 1} | full
+
+
+def _plain(text: str) -> str:
+    letters = unicodedata.normalize("NFKD", text.casefold())
+    return " ".join("".join(each for each in letters if not unicodedata.combining(each)).translate(_PLAIN).split())
 
 
 async def after_create(tx: Tx, kind: str, row: Row) -> None:
@@ -42,10 +85,10 @@ async def mention(
     tx: Tx, kind: str, record: UUID, text: str, *, interaction: UUID | None = None, before: str = ""
 ) -> None:
     """Notify the colleagues that an employee's text mentions. ``before``: the text before an edit."""
-    if tx.actor.is_customer or tx.actor.user is None or not mentions.has_mention(text):
+    if tx.actor.is_customer or tx.actor.user is None or not has_mention(text):
         return
     people = await inbox.colleagues(tx.connection)
-    added = mentions.mentioned(text, people) - mentions.mentioned(before, people)
+    added = mentioned(text, people) - mentioned(before, people)
     await notify(tx, Notice(event_types.MENTION, kind, record, interaction), added)
 
 

@@ -18,7 +18,7 @@ from psycopg import sql
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.datalog.change_hub import READS
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES
 from threefold_crm.request_context import Change, Connection, Row, Tx
 from threefold_crm.sql import repository

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from threefold_crm.cases import cases
 from threefold_crm.mail_in import stored
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.records import attachments, related
 from threefold_crm.request_context import Connection, Row
 

@@ -10,9 +10,9 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from threefold.kernel.output.words import size
-from threefold_crm.model.money import money
 from threefold_crm.model.phone_numbers import dialled, is_one_number
 from threefold_crm.model.record_types import PRIORITIES
+from threefold_crm.model.written_numbers import money
 
 _TONES: Final = {
     "new": "blue",

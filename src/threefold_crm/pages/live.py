@@ -22,7 +22,7 @@ from fastapi.responses import StreamingResponse
 
 from threefold_crm.datalog.change_hub import EVERYTHING, ChangeHub
 from threefold_crm.datalog.presence import REPEAT_INTERVAL_S, Visit
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.request_context import RequestContext, request_context
 from threefold_crm.services import edge_services_of, services_of

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 
 
 @dataclass(frozen=True, slots=True)

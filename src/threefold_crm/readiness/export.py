@@ -13,8 +13,8 @@ from typing import Any, Final
 from uuid import UUID
 
 from threefold.ui.printing.document import DocumentSection
-from threefold_crm.readiness.damage import summary as damage
-from threefold_crm.readiness.incidents import incidents, review
+from threefold_crm.readiness.damage import estimates as damage
+from threefold_crm.readiness.incidents import opening, review
 from threefold_crm.readiness.incidents.entries import as_entry
 from threefold_crm.readiness.plan.export import export_plan
 from threefold_crm.request_context import Connection, Row
@@ -85,7 +85,7 @@ async def _with_duplicates(
     read = await review.read(connection, incident, objectives)
     document = await review.document(connection, read, estimate, with_timeline=False)
     record = json.loads(json.dumps(document.as_record()))  # with lists, as a reader gets it back
-    duplicates = await incidents.duplicates_of(connection, incident["id"])
+    duplicates = await opening.duplicates_of(connection, incident["id"])
     return [
         _facts(incident) | {"entries": [as_entry(row) for row in read.entries], "document": record},
         *(_facts(row) | {"entries": [], "document": record} for row in duplicates),

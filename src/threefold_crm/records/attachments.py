@@ -17,10 +17,10 @@ from uuid import UUID
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model import permissions
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.file_names import safe_name, safe_type
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, LINKABLE, RECORD_TYPES, RecordType
 from threefold_crm.records import service as records
 from threefold_crm.records import settings

@@ -17,7 +17,7 @@ from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import CASES, LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
-from threefold_crm.notifications import delivery, events
+from threefold_crm.notifications import events, inbox
 from threefold_crm.records import service as records
 from threefold_crm.records.edits import Edit, undo_one
 from threefold_crm.records.recycle_bin import with_deleted_dependents, with_dependents
@@ -46,7 +46,7 @@ async def apply(tx: Tx, kind: RecordType, items: Items, changes: Mapping[str, An
         return _batch_item(kind.name, before, await _row_as_json(tx, kind, id_))
 
     await locks.take(tx, _as_locks(kind, items), shared=locks.referenced_records(kind.name, changes))
-    async with delivery.together(tx):
+    async with inbox.notify_together(tx):
         return await _apply_to_all(tx, kind, "set", items, changes, one)
 
 
@@ -110,7 +110,7 @@ async def undo(tx: Tx, batch_id: UUID) -> Row:
         raise Conflict("this batch was undone already")
     if batch["items"] is None:
         raise Conflict("a person in this batch was erased, so the earlier values are no longer stored")
-    async with delivery.together(tx):
+    async with inbox.notify_together(tx):
         left_over = [
             {"kind": item["kind"], "id": item["id"], "why": why}
             for item in reversed(batch["items"])

@@ -12,7 +12,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold_crm.clocks import case_states
-from threefold_crm.model import issue_numbers, phone_numbers
+from threefold_crm.model import phone_numbers
 from threefold_crm.model.record_types import CASES, RECORD_TYPES
 from threefold_crm.request_context import Connection, Row
 from threefold_crm.sql import matching, repository
@@ -57,7 +57,7 @@ async def find(connection: Connection, text: str, limit: int) -> list[Row]:
 
 async def numbered_issue(connection: Connection, text: str) -> Row | None:
     """The issue whose number a search text names."""
-    number = issue_numbers.search_for(text)
+    number = matching.issue_number_in(text)
     return await (await connection.execute(_NUMBERED, [number, number])).fetchone() if number else None
 
 

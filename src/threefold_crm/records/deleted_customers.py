@@ -12,7 +12,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold_crm.clocks import case_states
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RecordType
 from threefold_crm.request_context import Connection, Row
 from threefold_crm.sql import repository

@@ -17,8 +17,8 @@ from psycopg import sql
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_states
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.list_query import Filter, ListQuery
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, FieldType, RecordType
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, Row

@@ -15,7 +15,7 @@ from uuid import UUID
 
 from psycopg import sql
 
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, CUSTOMER_READABLE, RECORD_TYPES, RecordType
 from threefold_crm.request_context import Connection
 from threefold_crm.sql import matching, repository

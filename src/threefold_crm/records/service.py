@@ -18,10 +18,9 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_clocks
 from threefold_crm.datalog.timeline import as_of, timeline
 from threefold_crm.model import opt_outs, permissions
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Forbidden, Invalid, Stale
-from threefold_crm.model.list_query import ListQuery
-from threefold_crm.model.paging import PagePosition, cut, ends
+from threefold_crm.model.list_query import ListQuery, PagePosition, cut, ends
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, FieldType, RecordType
 from threefold_crm.model.validation import validate_change, validate_new
 from threefold_crm.notifications import events

@@ -7,6 +7,7 @@ first records of the list, which is enough for a common word. Only if that finds
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from functools import lru_cache
 from string import Formatter
@@ -15,9 +16,12 @@ from uuid import UUID
 
 from psycopg import sql
 
-from threefold_crm.model import issue_numbers, phone_numbers
+from threefold.kernel.parsing.time_text import clean
+from threefold_crm.model import phone_numbers
 from threefold_crm.model.record_types import CASES, RecordType
 from threefold_crm.request_context import Connection
+
+_NUMBER: Final = re.compile(r"# ?([1-9][0-9]{0,8})\b|^(?:issue )?([1-9][0-9]{0,8})$", re.IGNORECASE)
 
 _LIST_WINDOW: Final = 3000
 _LARGE_WINDOW: Final = 8000  # for two letters, whose many matches take longer to collect from the index
@@ -57,6 +61,12 @@ _DELETED: Final = """
     LIMIT {limit}"""
 
 
+def issue_number_in(text: str) -> int | None:
+    """The number in ``1234``, ``issue 1234``, or any text with ``#1234``, such as the subject of an e-mail."""
+    found = _NUMBER.search(clean(text))
+    return int(found[1] or found[2]) if found else None
+
+
 @dataclass(frozen=True, slots=True)
 class Condition:
     """A part of a statement with its parameters."""
@@ -92,7 +102,7 @@ def whole_number(kind: RecordType, text: str) -> Condition:
     """The condition for the records that have exactly this number. They rank first."""
     if kind.name == "contacts" and phone_numbers.is_number(text) and (number := phone_numbers.national(text)):
         return Condition(sql.SQL(f"(phone <> '' AND {_START} = %s OR {_OTHER})"), [number, f"s{number}"])
-    if kind.name in CASES and (issue := issue_numbers.search_for(text)):
+    if kind.name in CASES and (issue := issue_number_in(text)):
         return Condition(sql.SQL("number = %s"), [issue])
     return Condition(sql.SQL("1 = 0"), [])
 
@@ -198,7 +208,7 @@ def _numbers(kind: RecordType, text: str) -> list[Condition]:
 def _other_numbers(kind: RecordType, text: str) -> list[Condition]:
     """The conditions for an issue's number and former id, or for a contact's other numbers (045-other-phones.sql)."""
     if kind.name in CASES:
-        found = [whole_number(kind, text)] if issue_numbers.search_for(text) else []
+        found = [whole_number(kind, text)] if issue_number_in(text) else []
         if kind.name == "queries" and any(map(str.isdigit, text)):
             found.append(Condition(sql.SQL(_IMPORTED), [text.strip().removeprefix("#")]))
         return found

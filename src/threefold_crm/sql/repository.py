@@ -16,10 +16,9 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Invalid
-from threefold_crm.model.list_query import Filter, ListQuery
-from threefold_crm.model.paging import PagePosition
+from threefold_crm.model.list_query import Filter, ListQuery, PagePosition
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import (
     COMMON_FIELDS,
     CUSTOMER_READABLE,

@@ -2,6 +2,9 @@
 
 The real `threefold crm serve` runs on the copy with settings of its own: no mail server, no stores, and an empty
 erasure ledger in the drill's folder. Its webhooks are switched off in the copy. The telephone system is not contacted.
+
+The contact centre's part is judged from the export of the CRM's plan. A check of that part that does not pass is a
+deviation. It does not fail the drill, because the recovery has worked.
 """
 
 from __future__ import annotations
@@ -10,12 +13,12 @@ import asyncio
 import json
 import secrets
 import socket
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
@@ -29,20 +32,71 @@ from threefold.kernel.process.child_process import python_command
 from threefold.settings.components import Components
 from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
-from threefold_crm.model.actor import SYSTEM
-from threefold_crm.readiness.damage.summary import figures
-from threefold_crm.readiness.incidents.incidents import open_by_hand
+from threefold_crm.model.permissions import SYSTEM
+from threefold_crm.readiness.damage.estimates import figures
+from threefold_crm.readiness.incidents.opening import open_by_hand
 from threefold_crm.readiness.outreach.audience import count_reachable
-from threefold_crm.readiness.plan.export import export_plan
-from threefold_crm.readiness.plan.reading import seats
+from threefold_crm.readiness.plan.export import export_plan, seats
 from threefold_crm.sql.database import Database
-from threefold_crm.wiring.contact_centre import contact_centre_checks
 
 _POLL_S: Final = 0.05
 _QUIET: Final = {
     "crm.webhooks": "UPDATE crm.webhooks SET active = false",
     "edge.settings": "DELETE FROM edge.settings WHERE name = 'read-only'",
 }
+
+
+def contact_centre_checks(
+    plan: Mapping[str, Any], stored: Mapping[str, Any] | None, *, seats: int, reachable: Mapping[str, int]
+) -> tuple[DrillCheck, ...]:
+    """Check in a drill that the recovered plan, scripts, seats and customers would serve a contact centre.
+
+    ``plan`` is the plan of the recovered copy, and ``stored`` that of the stores.
+    """
+    findings = " ".join(plan["findings"])
+    return (
+        _approval(plan),
+        DrillCheck("The plan is complete", not findings, findings or "nothing is missing, and nothing has ended"),
+        _stored(plan, stored),
+        _scripts(plan),
+        DrillCheck(
+            "Extra seats are prepared", bool(seats), f"seats with a login: {seats}" if seats else "the plan has none"
+        ),
+        _customers(reachable),
+    )
+
+
+def _approval(plan: Mapping[str, Any]) -> DrillCheck:
+    name = "The plan is approved"
+    if not plan["version"]:
+        return DrillCheck(name, passed=False, detail="it was never approved")
+    changed = plan["changed_since_approval"]
+    return DrillCheck(name, not changed, f"version {plan['version']}{', but changed since then' if changed else ''}")
+
+
+def _stored(plan: Mapping[str, Any], stored: Mapping[str, Any] | None) -> DrillCheck:
+    name = "The plan is in the stores"
+    if stored is None:
+        return DrillCheck(name, passed=False, detail="none was found; `threefold plan serve` keeps it there")
+    if stored["version"] != plan["version"]:
+        detail = f"the stores have version {stored['version']}, and the database has version {plan['version']}"
+        return DrillCheck(name, passed=False, detail=detail)
+    return DrillCheck(name, passed=True, detail="it can be read without the database")
+
+
+def _scripts(plan: Mapping[str, Any]) -> DrillCheck:
+    scripts = plan["scripts"].values()
+    covered, count = sum(map(bool, scripts)), sum(map(len, scripts))
+    detail = f"approved scripts: {count}, for {covered} of {len(scripts)} scenarios"
+    return DrillCheck("Each scenario has an approved script", covered == len(scripts), detail)
+
+
+def _customers(counts: Mapping[str, int]) -> DrillCheck:
+    detail = (
+        f"{counts['will_be_told']:,} of {counts['affected']:,} by e-mail; opted out: {counts['opted_out']:,}; without "
+        f"an address: {counts['no_address']:,}. No message was sent"
+    )
+    return DrillCheck("Customers can be told", bool(counts["will_be_told"]) or not counts["affected"], detail)
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold_crm.datalog.change_hub import publish_once
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.export import Estimates, export
 from threefold_crm.readiness.incidents.timeline import file_entries
 from threefold_crm.request_context import Connection

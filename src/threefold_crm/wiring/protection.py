@@ -28,7 +28,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
 from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
-from threefold_crm.model.protection import MassChange, ProtectionState, WaitCause
+from threefold_crm.model.serving_site import MassChange, ProtectionState, WaitCause
 from threefold_crm.wiring.deferral import DeferralStores
 
 _INTERVAL_S: Final = 2.0

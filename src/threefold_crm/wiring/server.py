@@ -36,7 +36,7 @@ from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import import_files, imports
 from threefold_crm.exchange.webhook_delivery import DeliveryWorker, WebhookClient
 from threefold_crm.mail_out import outreach_mail
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.serving_site import UNNAMED
 from threefold_crm.pages.admin.records_client import RecordsClient
 from threefold_crm.pages.rendering import STATIC

@@ -14,8 +14,8 @@ import pytest_asyncio
 from tests.support.crm.database import Crm, crm
 from threefold.kernel.errors import BadInput
 from threefold_crm.cases import admin_queries
-from threefold_crm.model.actor import Actor, Role
-from threefold_crm.model.paging import PagePosition
+from threefold_crm.model.list_query import PagePosition
+from threefold_crm.model.permissions import Actor, Role
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -19,9 +19,9 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.statements import World, recorded, world
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.model import phone_numbers
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.list_query import ListQuery
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import callers, merge
 from threefold_crm.records import service as records

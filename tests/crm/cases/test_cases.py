@@ -15,8 +15,8 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases
 from threefold_crm.clocks import policies
 from threefold_crm.clocks.sla import ClockState, Office
-from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
 from threefold_crm.request_context import Row

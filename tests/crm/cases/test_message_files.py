@@ -22,7 +22,7 @@ from tests.support.waiting import Polls
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.opening import StoreConfig, open_store
 from threefold.storage.stores.store import Page
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments
 from threefold_crm.sql.database import Database

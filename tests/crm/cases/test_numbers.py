@@ -20,7 +20,7 @@ from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import World, recorded, world
 from threefold_crm.cases import numbers
 from threefold_crm.cases.numbers import Figures
-from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

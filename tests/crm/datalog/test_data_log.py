@@ -15,7 +15,7 @@ from tests.support.postgres.cluster import BOTH
 from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold_crm.datalog import feed, verification
 from threefold_crm.datalog.verification import DataLogReport
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

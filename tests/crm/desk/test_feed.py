@@ -18,8 +18,8 @@ from threefold.kernel.protocols.desk_protocol import FeedResult
 from threefold_crm.datalog import verification
 from threefold_crm.desk.feed import is_many
 from threefold_crm.edge.background import running_tasks
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.plugin import PLUGIN
 from threefold_crm.readiness.outreach.audience import count_reachable

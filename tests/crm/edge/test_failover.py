@@ -19,7 +19,7 @@ from tests.support.postgres.suspended import suspended
 from tests.support.waiting import Polls, forever, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.sql import server_monitor

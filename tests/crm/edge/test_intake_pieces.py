@@ -24,7 +24,7 @@ from threefold_crm.edge import intake as intake_pieces
 from threefold_crm.edge.deferrable import Envelope, content_of
 from threefold_crm.edge.errors import TooMany
 from threefold_crm.edge.intake import DeferrableRequest, DeferredRequests
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)
 ID = "00000000-0000-0000-0000-000000000007"

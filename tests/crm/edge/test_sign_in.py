@@ -26,7 +26,7 @@ from threefold_crm.edge.audit import AuditBuffer
 from threefold_crm.edge.erasure import erase_from_edge
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

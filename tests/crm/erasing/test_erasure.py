@@ -22,8 +22,8 @@ from threefold_crm.erasing import erasure, other_records
 from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
 from threefold_crm.exchange import imports
 from threefold_crm.mail_out import copies
-from threefold_crm.model.actor import SYSTEM, Actor
 from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, batches, merge, views
 from threefold_crm.request_context import Row, Tx

@@ -20,9 +20,9 @@ from threefold_crm.datalog import verification
 from threefold_crm.exchange import exports, import_files, import_rules, imports
 from threefold_crm.exchange.imports import Choices
 from threefold_crm.model import validation
-from threefold_crm.model.actor import SYSTEM, Actor
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.list_query import Filter, ListQuery, parse
+from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

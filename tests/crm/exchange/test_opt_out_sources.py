@@ -13,8 +13,8 @@ from threefold_crm.exchange import imports
 from threefold_crm.exchange.import_choices import Choices
 from threefold_crm.exchange.import_plan import ImportPlan
 from threefold_crm.mail_out import outreach_mail
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
 

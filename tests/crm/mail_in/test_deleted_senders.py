@@ -12,7 +12,7 @@ from tests.support.crm.database import Crm, crm
 from tests.support.crm.mail_samples import address, deliver, message
 from threefold_crm.mail_in import set_aside
 from threefold_crm.mail_in.filing import Outcome
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
 

@@ -33,8 +33,8 @@ from threefold_crm.edge import read_only_state
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.mail_in import parser
 from threefold_crm.mail_in.mailbox import Folder, Mailbox, MailboxReader
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import NotSaved
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 

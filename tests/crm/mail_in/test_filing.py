@@ -21,8 +21,8 @@ from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser, senders, set_aside, stored
 from threefold_crm.mail_in.filing import Filed, Outcome
 from threefold_crm.mail_out import identifiers
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, merge
 

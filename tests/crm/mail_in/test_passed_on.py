@@ -17,8 +17,8 @@ from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import accepted_lists, filing, parser, set_aside, stored
 from threefold_crm.mail_in.filing import Filed, Outcome
 from threefold_crm.mail_out import copies
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.pages import conversation
 from threefold_crm.records import attachments
 

@@ -18,8 +18,8 @@ from tests.support.ports import free_port
 from threefold_crm.cases import cases
 from threefold_crm.mail_out import overview, queue, threads, transitions
 from threefold_crm.mail_out.smtp import SmtpServer
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, NotSaved
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, merge
 

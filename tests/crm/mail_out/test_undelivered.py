@@ -24,7 +24,7 @@ from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_out import overview
 from threefold_crm.mail_out.sender import MailSender
 from threefold_crm.mail_out.smtp import SmtpServer
-from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Row
 

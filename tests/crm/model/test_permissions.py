@@ -11,9 +11,8 @@ from threefold_crm.api import document
 from threefold_crm.api.params import COMPARED
 from threefold_crm.api.routes import OPERATIONS
 from threefold_crm.model import list_query, permissions
-from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import Forbidden, Invalid
-from threefold_crm.model.permissions import Access, Permission, access_for
+from threefold_crm.model.permissions import Access, Actor, Permission, Role, access_for
 from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, FieldType, RecordType
 
 CUSTOMER = Actor(Role.CUSTOMER)

@@ -14,8 +14,7 @@ from hypothesis import strategies as st
 from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold_crm.datalog import history
 from threefold_crm.model.errors import Invalid
-from threefold_crm.model.list_query import Filter, ListQuery, parse
-from threefold_crm.model.paging import PagePosition, decode_cursor
+from threefold_crm.model.list_query import Filter, ListQuery, PagePosition, decode_cursor, parse
 from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, Field, FieldType, RecordType
 from threefold_crm.model.validation import nullable, parse_text, validate_change, validate_new, validate_value
 

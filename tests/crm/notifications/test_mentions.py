@@ -9,7 +9,7 @@ import pytest
 
 from threefold_crm.clocks import case_states
 from threefold_crm.datalog.presence import LIFETIME_S, WRITING, Presence, Visit
-from threefold_crm.notifications import mentions, unread
+from threefold_crm.notifications import events, unread
 
 NAMES = ("Zoë Müller", "Ann", "Ann Marie Berg", "Emil Ek", "Emil Ekman", "Łukasz O'Neil", "Jean-Luc Roux", "王 芳")
 PEOPLE = {UUID(int=number): name for number, name in enumerate(NAMES)}
@@ -34,8 +34,8 @@ PEOPLE = {UUID(int=number): name for number, name in enumerate(NAMES)}
     ids=lambda value: value[:30] if isinstance(value, str) else "",
 )
 def test_mentions(text: str, names: set[str]) -> None:
-    assert {PEOPLE[id_] for id_ in mentions.mentioned(text, PEOPLE)} == names
-    assert mentions.has_mention(text) or not names
+    assert {PEOPLE[id_] for id_ in events.mentioned(text, PEOPLE)} == names
+    assert events.has_mention(text) or not names
 
 
 def test_ended_states_are_those_of_the_state_machine() -> None:

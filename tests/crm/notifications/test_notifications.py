@@ -26,8 +26,8 @@ from threefold_crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
 from threefold_crm.datalog.presence import Visit
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox, unread
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels

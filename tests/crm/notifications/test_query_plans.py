@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import recorded, world
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 
 _MAX_BUFFERS: Final = 8_000  # for one statement and 30,000 cases; checking each open case takes more than 15,000
 _TARGETS: Final = (

@@ -15,7 +15,7 @@ from tests.support.crm.statements import world
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.sql.migrate import crm_set, migrate
 

@@ -8,7 +8,7 @@ import pytest
 from fastapi import FastAPI, Request
 
 from tests.support.crm.services import NO_EDGE
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages.assembly import problem_page
 from threefold_crm.services import provide

@@ -8,8 +8,8 @@ import pytest
 
 from tests.support.crm.database import crm
 from tests.support.crm.statements import world
-from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import Invalid
+from threefold_crm.model.permissions import Actor, Role
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 

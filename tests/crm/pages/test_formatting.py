@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.model.record_types import QUERY_STATES, REQUEST_STATES
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.model.written_numbers import read_amount

@@ -18,8 +18,8 @@ from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import Answer, World, world
 from threefold.kernel.errors import NotFound
 from threefold_crm.datalog import verification
-from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

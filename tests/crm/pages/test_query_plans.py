@@ -25,8 +25,8 @@ from tests.support.crm.statements import Sent, World, recorded, world
 from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_states
 from threefold_crm.edge.app import edge_migrations
-from threefold_crm.model.actor import Actor, Role
 from threefold_crm.model.errors import Forbidden
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, STAGES
 from threefold_crm.pages import listing
 from threefold_crm.pages.employee.board import LANES

@@ -29,11 +29,11 @@ from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import imports
 from threefold_crm.exchange.import_choices import Choices
-from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.damage import estimates, model, pools, summary
-from threefold_crm.readiness.outreach import scope
+from threefold_crm.readiness.damage import estimates, model, situation
+from threefold_crm.readiness.outreach import audience
 from threefold_crm.records import merge
 from threefold_crm.sample.company import load_company
 from threefold_crm.sql.database import Database
@@ -179,7 +179,7 @@ async def test_a_fixed_estimate_changes_only_on_request(desk: Desk) -> None:
     assert "have changed since" not in page
     assert "€ 3,105.50 and $ 52.00" in page  # the earlier estimate
     async with desk.database.read() as connection:
-        figures = await summary.figures(connection, desk.ids["incident"])
+        figures = await estimates.figures(connection, desk.ids["incident"])
     assert figures["fixed"]
     assert [each["actual_cents"] for each in figures["totals"]] == [1500_00, None]
 
@@ -197,11 +197,11 @@ async def test_a_slow_estimate_does_not_prevent_resolving(desk: Desk) -> None:
 
 async def test_only_customers_in_the_scope_count(desk: Desk) -> None:
     for affected, orders, credit in (
-        (scope.Scope(countries=("FR",)), {"EUR": 40_00}, {"EUR": 0}),
-        (scope.Scope(products=(desk.ids["Backup"],)), {"EUR": 160_00}, {"USD": 20_00}),
+        (audience.Scope(countries=("FR",)), {"EUR": 40_00}, {"EUR": 0}),
+        (audience.Scope(products=(desk.ids["Backup"],)), {"EUR": 160_00}, {"USD": 20_00}),
     ):
         async with desk.database.write(SYSTEM) as tx:
-            await scope.save(tx, desk.ids["incident"], affected)
+            await audience.save_scope(tx, desk.ids["incident"], affected)
         estimate = await desk.damage()
         assert (estimate.sums("lost_orders"), estimate.sums("credits")) == (orders, credit)
 
@@ -226,7 +226,7 @@ async def test_merges_and_erasures_reach_a_fixed_estimate(desk: Desk, tmp_path: 
         await merge.undo(tx, merged)
     assert await desk.table("customer") == before
     async with desk.database.read() as connection:
-        exported = json.dumps(asdict(await summary.section(connection, desk.ids["incident"])))
+        exported = json.dumps(asdict(await estimates.section(connection, desk.ids["incident"])))
     assert "Router" in exported
     assert not any(name in exported for name in ("Acme", "Dora", "Courier"))
     assert (await desk.text(desk.tab)).count("Dora Dunn") > 1
@@ -237,7 +237,7 @@ async def test_merges_and_erasures_reach_a_fixed_estimate(desk: Desk, tmp_path: 
 
 
 async def test_customers_beyond_the_limit_are_one_row(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(pools, "MAX_NAMED", 1)
+    monkeypatch.setattr(situation, "MAX_NAMED", 1)
     table = await desk.table("customer")
     assert table["All other customers", "EUR"] == [40_00, 0, 0, 40_00, 160_00]
     assert sum(row[3] for (_, currency), row in table.items() if currency == "EUR") == (await desk.damage()).loss["EUR"]
@@ -283,7 +283,7 @@ async def test_an_empty_crm_has_no_estimate_and_missing_orders_are_named(empty: 
     empty.ids["incident"] = incident
     await empty.resolve()
     async with empty.database.read() as reading:
-        assert not (await summary.figures(reading, incident))["available"]
+        assert not (await estimates.figures(reading, incident))["available"]
     await empty.post(f"{PLAN}/assumptions", version=0, employees="10")
     page = await empty.text(f"{PLAN}?outage=2")
     assert "about € 500" in page
@@ -316,8 +316,8 @@ async def test_each_form_of_a_fixed_estimate_counts_the_deals_without_a_date(des
     desk.sql("UPDATE crm.deals SET close_on = '2021-01-01'")
     note = "1 won deal is left out for lack of a date."
     async with desk.database.read() as connection:
-        assert (await summary.figures(connection, desk.ids["incident"]))["undated_deals"] == 1
-        assert note in repr(await summary.section(connection, desk.ids["incident"]))
+        assert (await estimates.figures(connection, desk.ids["incident"]))["undated_deals"] == 1
+        assert note in repr(await estimates.section(connection, desk.ids["incident"]))
     assert note in await desk.text(desk.tab)
     assert note in await desk.text(f"{desk.tab}/export.csv?by=item")
     earlier = asdict(await desk.damage())

@@ -25,8 +25,8 @@ from tests.support.waiting import outlast
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.ui.printing.document import Document
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold_crm.pages.readiness import incident_changes, incident_review
 from threefold_crm.pages.readiness import incidents as incident_pages
@@ -34,7 +34,7 @@ from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.readiness.export import Estimates, export
 from threefold_crm.readiness.incidents import timeline
 from threefold_crm.readiness.outreach import messages, waves
-from threefold_crm.readiness.outreach.scope import Scope
+from threefold_crm.readiness.outreach.audience import Scope
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate

@@ -15,9 +15,8 @@ from tests.support.crm.database import crm
 from tests.support.crm.plan_world import pdf_words, words
 from tests.support.crm.services import NO_EDGE
 from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
-from threefold_crm.model.actor import SYSTEM, Actor, Role
-from threefold_crm.model.protection import ProtectionState
-from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.serving_site import ProtectionState, ServingSite
 from threefold_crm.readiness.plan import versions
 from threefold_crm.readiness.plan.export import export_plan
 from threefold_crm.sample.company import load_company

@@ -35,12 +35,12 @@ from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_out import outreach_mail, refusals
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.incidents import closing, timeline
-from threefold_crm.readiness.outreach import audience, summary
-from threefold_crm.readiness.outreach import scope as scopes
+from threefold_crm.readiness.incidents import review, timeline
+from threefold_crm.readiness.outreach import audience, results
+from threefold_crm.readiness.outreach import audience as scopes
 from threefold_crm.readiness.plan import starter
 from threefold_crm.records import merge
 from threefold_crm.sql.database import Database
@@ -267,11 +267,11 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
         await desk.start(subject="Too early")
     async with desk.crm.database.write(SYSTEM) as tx:
         with pytest.raises(Conflict, match="still being sent"):
-            await closing.resolve(tx, desk.incident)
-        await closing.resolve(tx, desk.incident, anyway=True)
+            await review.resolve(tx, desk.incident)
+        await review.resolve(tx, desk.incident, anyway=True)
         await tx.connection.execute("UPDATE crm.incidents SET causes = 'A cable'")
         with pytest.raises(Conflict, match="still being sent"):
-            await closing.complete_review(tx, desk.incident)
+            await review.complete_review(tx, desk.incident)
     async with sending():
         await desk.reaches("done")
         await desk.start(number=1)
@@ -287,8 +287,8 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
         await desk.reaches("done", 2)
     assert sorted(told(inbox)[2:]) == ["ann", "bob"]
     async with desk.crm.database.read() as connection:
-        figures, section = [await read(connection, desk.incident) for read in (summary.figures, summary.section)]
-        assert await closing.warnings(connection, desk.incident) == []
+        figures, section = [await read(connection, desk.incident) for read in (results.figures, results.section)]
+        assert await review.closing_warnings(connection, desk.incident) == []
     assert (figures["sent"], figures["customers"], figures["sending"]) == (4, 2, False)
     assert figures["first_sent_at"] < figures["last_told_at"] < figures["last_sent_at"]
     assert "1. Notice: Power failure" in repr(section)

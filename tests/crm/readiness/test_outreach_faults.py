@@ -21,7 +21,7 @@ from tests.support.waiting import delay, delay_thread, until
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.background import running_tasks
 from threefold_crm.mail_out import refusals
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.outreach import audience, messages, waves
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate

@@ -19,13 +19,12 @@ from tests.support.waiting import pass_midnight, until
 from threefold.kernel.clock import SystemClock
 from threefold.ui.printing.document import Document
 from threefold_crm.datalog import verification
-from threefold_crm.model.actor import SYSTEM
-from threefold_crm.model.protection import ProtectionState
+from threefold_crm.model.permissions import SYSTEM
+from threefold_crm.model.serving_site import ProtectionState
 from threefold_crm.readiness.incidents.opening import planned_steps
 from threefold_crm.readiness.plan import reminders
 from threefold_crm.readiness.plan.export import export_plan
-from threefold_crm.readiness.plan.parts import MAX_ENTRIES, PARTS
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.parts import MAX_ENTRIES, PARTS, SCENARIOS
 from threefold_crm.readiness.plan.scripts import approved_scripts
 from threefold_crm.sample.company import load_company
 from threefold_crm.sql.database import Database

@@ -10,9 +10,7 @@ from threefold_crm.model.errors import InvalidValue
 from threefold_crm.model.phone_numbers import dialled
 from threefold_crm.model.validation import Writing
 from threefold_crm.readiness.plan import placeholders, starter
-from threefold_crm.readiness.plan.objectives import MAX_SECONDS, read_seconds, span
-from threefold_crm.readiness.plan.parts import SCRIPTS, STEPS, read_form
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.parts import MAX_SECONDS, SCENARIOS, SCRIPTS, STEPS, read_form, read_seconds, span
 
 
 def test_values_stay_text() -> None:

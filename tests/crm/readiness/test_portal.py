@@ -15,9 +15,9 @@ from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.background import running_tasks
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.incidents import closing, incidents, timeline
+from threefold_crm.readiness.incidents import opening, review, timeline
 from threefold_crm.readiness.outreach import portal
 from threefold_crm.records import merge
 from threefold_crm.request_context import Row
@@ -53,7 +53,7 @@ async def test_only_told_customers_see_their_own_e_mail_while_the_incident_is_op
     for person in (*told, opted_out):
         await desk.crm.create("queries", contact_id=person["id"], subject="Open")
     async with desk.crm.database.write(SYSTEM) as tx:
-        await incidents.change(tx, desk.incident, {"summary": "Internal summary"})
+        await opening.change(tx, desk.incident, {"summary": "Internal summary"})
         await timeline.add_entry(tx, desk.incident, "note", "Internal note")
     await desk.post("/scope", open_issues="true")
     await desk.start(subject="A <b>disruption</b>", body="Dear {first_name}, wait.")
@@ -77,10 +77,10 @@ async def test_only_told_customers_see_their_own_e_mail_while_the_incident_is_op
     assert found == [["Dear Ann, soon."], ["Dear Dropped, soon."], [], []]
 
     async with desk.crm.database.write(SYSTEM) as tx:
-        await closing.resolve(tx, desk.incident)
+        await review.resolve(tx, desk.incident)
     assert "Dear Ann" not in await page(desk, ann)
     async with desk.crm.database.write(SYSTEM) as tx:
-        await closing.reopen(tx, desk.incident)
+        await review.reopen(tx, desk.incident)
     assert "Dear Ann, soon." in await page(desk, ann)
 
     await desk.sql(_MANY_RECIPIENTS)

@@ -22,9 +22,9 @@ from tests.support.waiting import delay
 from threefold.kernel.errors import BadInput, NotFound
 from threefold_crm.datalog import timeline, verification
 from threefold_crm.model import list_query
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Stale
 from threefold_crm.model.list_query import ListQuery
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.sql import repository

@@ -14,7 +14,7 @@ from tests.support.crm.api_world import Api, api
 from tests.support.crm.statements import world as open_pages
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.actor import Actor, Role
+from threefold_crm.model.permissions import Actor, Role
 from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -14,8 +14,8 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases
 from threefold_crm.model import file_names
-from threefold_crm.model.actor import SYSTEM, Actor, Role
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, batches, merge, views
 from threefold_crm.records import service as records

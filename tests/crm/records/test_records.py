@@ -15,10 +15,9 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm, crm
 from threefold.kernel.errors import BadInput, NotFound
 from threefold_crm.model import list_query
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, Invalid, Stale
-from threefold_crm.model.list_query import Filter, ListQuery
-from threefold_crm.model.paging import PagePosition
+from threefold_crm.model.list_query import Filter, ListQuery, PagePosition
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.records.service import RecordPage

@@ -12,8 +12,8 @@ from tests.support.crm.database import Crm, crm
 from tests.support.waiting import HANG_S, Polls, forever, outlast, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, NotSaved
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.sql import database

@@ -20,8 +20,8 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.api import models
 from threefold_crm.api.bulk import all_or_nothing
 from threefold_crm.clocks import case_clocks
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import Conflict, Stale
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import batches, merge
 from threefold_crm.records import service as records

@@ -13,7 +13,7 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm, crm
 from threefold_crm.cases import cases
 from threefold_crm.exchange import webhook_delivery, webhooks
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, merge
 

@@ -18,8 +18,8 @@ from tests.support.crm.database import Crm, crm, customer
 from tests.support.postgres.cluster import BOTH, cluster
 from threefold.kernel.errors import Refused
 from threefold_crm.datalog import feed, timeline
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.list_query import Filter, ListQuery
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES, FieldType
 from threefold_crm.model.validation import nullable
 from threefold_crm.records import search

@@ -22,8 +22,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.ui.printing.protection_words import Level
-from threefold_crm.model.protection import ProtectionState, WaitCause
-from threefold_crm.model.serving_site import ServingSite
+from threefold_crm.model.serving_site import ProtectionState, ServingSite, WaitCause
 from threefold_crm.wiring import protection as crm_protection
 from threefold_crm.wiring.protection import CrmProtection
 

@@ -33,7 +33,7 @@ from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.web.plan_visit import with_phone_links
 from threefold.kernel.errors import Unavailable
 from threefold.settings.sections.web import PlanSection
-from threefold_crm.readiness.incidents import printed
+from threefold_crm.readiness.incidents import measures
 
 
 def stored_plans(count: int = 1) -> list[StoredPlan]:
@@ -212,5 +212,7 @@ def test_the_next_step_is_the_first_that_the_crm_does_not_have_as_done() -> None
     finished = {"text": "Call", "owner": "Ida", "done_at": START, "done_by": "Ida", "due_on": None}
     waiting = finished | {"text": "Recover", "done_at": None}
     expected = {"Step": "Recover", "Owner": "Ida", "State": "open"}
-    assert plan_documents.next_step([printed.next_steps([finished, waiting, waiting | {"text": "Review"}])]) == expected
-    assert plan_documents.next_step([printed.next_steps([finished])]) is None
+    assert (
+        plan_documents.next_step([measures.next_steps([finished, waiting, waiting | {"text": "Review"}])]) == expected
+    )
+    assert plan_documents.next_step([measures.next_steps([finished])]) is None

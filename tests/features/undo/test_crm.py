@@ -20,7 +20,7 @@ from threefold_crm.cases import cases
 from threefold_crm.datalog import verification
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, merge
 from threefold_crm.records import service as records

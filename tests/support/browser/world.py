@@ -33,7 +33,7 @@ from tests.support.waiting import Polls, TimedOut, outlast, until
 from threefold.kernel.clock import SystemClock
 from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import invitations
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row

@@ -12,7 +12,7 @@ import psycopg
 
 from tests.support.postgres.cluster import Cluster, cluster
 from threefold.kernel.clock import SystemClock
-from threefold_crm.model.actor import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, Role
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row

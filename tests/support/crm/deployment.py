@@ -36,7 +36,7 @@ from tests.support.waiting import Polls, TimedOut, next_poll
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge import invitations
 from threefold_crm.edge.app import edge_migrations
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.sql.database import Database

@@ -15,7 +15,7 @@ from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
 from threefold_crm.desk.site_link import LinkDeps, SiteLink
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 
 SITE = SendingSite("acme", 3)
 QUERIES = Queries("postgres", "the settings", "TABLE customers", "TABLE orders")

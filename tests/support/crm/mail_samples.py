@@ -14,7 +14,7 @@ from PIL import Image
 
 from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_in.filing import Filed
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.sql.database import Database
 
 OWN = "support@example.org"

@@ -37,7 +37,7 @@ from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.intake import DeferredRequests
 from threefold_crm.edge.request_body import RequestBody
 from threefold_crm.edge.request_context import ConnectionLimit, EdgeRequestContext, RequestInfo
-from threefold_crm.model.actor import Actor
+from threefold_crm.model.permissions import Actor
 from threefold_crm.services import provide
 from threefold_crm.sql.database import Database
 

@@ -6,7 +6,7 @@ from datetime import datetime, timedelta
 from typing import Any
 from uuid import uuid4
 
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.plan import entries, parts, scripts
 from threefold_crm.sql.database import Database
 

@@ -25,7 +25,7 @@ from tests.support.sites.protect_process import Process, Site, site, until
 from threefold.features.plan.plan_wiring import link_of
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.app import edge_migrations
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.plan import entries, versions
 from threefold_crm.readiness.plan.parts import BOARD
 from threefold_crm.request_context import Tx

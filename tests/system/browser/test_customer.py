@@ -12,7 +12,7 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import CrmServer, Person
 from threefold_crm.cases import cases
 from threefold_crm.edge import devices
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -9,7 +9,7 @@ from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person
 from tests.support.crm import damage_example
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 

@@ -13,7 +13,7 @@ from tests.support.browser.world import CrmServer, Person
 from tests.support.crm.deployment import CrmDeployment, crm_deployment
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge import invitations
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.sql.database import Database

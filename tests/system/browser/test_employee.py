@@ -15,7 +15,7 @@ from playwright.async_api import Browser, Page, expect
 from tests.support.browser.world import CrmServer, Person
 from threefold_crm.cases import cases
 from threefold_crm.edge import invitations
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row

@@ -13,7 +13,7 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.phone import check_first_screen, on_a_phone
 from tests.support.browser.world import CrmServer, Person
 from tests.support.sites.incident_samples import entry, site_failure, write_plan
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.incidents import timeline
 from threefold_crm.readiness.plan import seats
 

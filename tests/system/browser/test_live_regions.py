@@ -9,7 +9,7 @@ from playwright.async_api import expect
 from tests.support.crm.imap_server import imap_server
 from tests.support.crm.mail_samples import OWN, message
 from tests.support.processes import until
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 

@@ -13,7 +13,7 @@ from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person
 from tests.support.ports import free_port
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 

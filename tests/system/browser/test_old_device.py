@@ -7,7 +7,7 @@ from playwright.async_api import Browser, Page
 
 from tests.support.browser.world import CrmServer
 from threefold_crm.edge import invitations
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -20,7 +20,7 @@ from tests.support.crm.set_aside import SET_ASIDE_SQL
 from tests.support.waiting import pass_midnight
 from threefold_crm.cases import saved_replies
 from threefold_crm.mail_in import filing
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Change, Row

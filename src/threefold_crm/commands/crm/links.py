@@ -11,7 +11,7 @@ from threefold_crm.commands.crm.options import (
     LinksOptions,
 )
 from threefold_crm.edge.invitations import invite
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.wiring.database import database_of, primary_of
 
 _SELECT_FIRST_USERS: Final = """

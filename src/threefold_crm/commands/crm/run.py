@@ -37,12 +37,12 @@ from threefold_crm.edge import read_only_state
 from threefold_crm.edge.headers import origin_of
 from threefold_crm.edge.invitations import first_administrator, invite_contact
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.wiring import ledger_replay
 from threefold_crm.wiring import server as crm
 from threefold_crm.wiring.database import database_of, primary_of
 from threefold_crm.wiring.deferral import DeferralStores, site_names_by_address
-from threefold_crm.wiring.ledger import has_protection, ledger_of
+from threefold_crm.wiring.ledger_replay import has_protection, ledger_of
 
 _DATABASE_TIMEOUT_S = 60.0
 

@@ -13,9 +13,9 @@ from threefold_crm.desk import clearing, issues
 from threefold_crm.model import permissions
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
-from threefold_crm.readiness.incidents import incidents, tables
+from threefold_crm.readiness.incidents import opening, tables
 from threefold_crm.readiness.outreach.audience import count_reachable
-from threefold_crm.readiness.plan import reading
+from threefold_crm.readiness.plan import export as reading
 from threefold_crm.request_context import CurrentContext
 from threefold_crm.services import desk_of
 
@@ -33,9 +33,9 @@ async def overview(request: Request, ctx: CurrentContext) -> Response:
         "fed_at": datetime.fromtimestamp(link.state.fed_at, UTC),
     }
     async with ctx.read() as connection:
-        context["open_incidents"] = await incidents.listed(connection, _SHOWN_INCIDENTS, only_open=True)
+        context["open_incidents"] = await opening.listed(connection, _SHOWN_INCIDENTS, only_open=True)
         if request.headers.get("hx-target") != "site-state":  # that part is read every few seconds
-            context["incidents"] = await incidents.listed(connection, _SHOWN_INCIDENTS)
+            context["incidents"] = await opening.listed(connection, _SHOWN_INCIDENTS)
             context["customers"] = await count_reachable(connection)
             context["kept"] = await clearing.count_kept(connection)
             context["plan"] = await reading.read_plan(connection)

@@ -15,8 +15,8 @@ from fastapi.responses import HTMLResponse
 
 from threefold.kernel.errors import Unavailable
 from threefold_crm.desk import issues
-from threefold_crm.model.actor import SYSTEM
 from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.model.validation import parse_text

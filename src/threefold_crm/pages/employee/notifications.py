@@ -10,8 +10,8 @@ from fastapi.responses import JSONResponse
 
 from threefold_crm.datalog.presence import WRITING, Visit
 from threefold_crm.mail_in import stored
-from threefold_crm.model.actor import Actor
 from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.model.permissions import Actor
 from threefold_crm.notifications import inbox, unread
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels
 from threefold_crm.pages.formatting import capped

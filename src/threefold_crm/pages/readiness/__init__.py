@@ -8,7 +8,7 @@ from typing import Final
 from fastapi import APIRouter, Depends, Request
 
 from threefold_crm.pages.readiness import damage, incidents, outreach, outreach_opt_out, plan, seats
-from threefold_crm.readiness.plan.logins import refuse_seat
+from threefold_crm.readiness.plan.seats import refuse_seat
 from threefold_crm.request_context import CurrentContext
 
 _OPEN_TO_SEATS: Final = re.compile(r"/incidents/[^/]+/(entries|steps(/[^/]+/\w+)?)")

@@ -15,10 +15,10 @@ from threefold_crm.pages.query_parameters import Flag, one_of
 from threefold_crm.pages.readiness import damage_forms, damage_tables, damage_typed
 from threefold_crm.pages.readiness.damage_forms import INCIDENT, PLAN, USUAL_OUTAGE_S, Subject, router
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
-from threefold_crm.readiness.damage import amounts, estimates, model, summary
+from threefold_crm.readiness.damage import amounts, estimates, model
 from threefold_crm.readiness.damage.estimates import Damage
 from threefold_crm.readiness.incidents import timeline
-from threefold_crm.readiness.outreach import scope
+from threefold_crm.readiness.outreach import audience
 from threefold_crm.request_context import Connection, CurrentContext, Reply, Tx
 
 _ROWS: Final = 10  # customers, and products, until the reader asks for more
@@ -111,9 +111,9 @@ async def _figures(connection: Connection, damage: Damage, rows: int) -> dict[st
         "tables": tables,
         "comparisons": damage_tables.comparisons(damage),
         "titles": await damage_forms.cost_titles(connection, damage.situation),
-        "affected": await scope.describe(connection, damage.situation.scope),
+        "affected": await audience.describe_scope(connection, damage.situation.scope),
         "amounts": amounts,
         "model": model,
-        "exact": summary.exact,
-        "sources": summary.SOURCES,
+        "exact": estimates.exact,
+        "sources": estimates.SOURCES,
     }

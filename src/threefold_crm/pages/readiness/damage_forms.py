@@ -23,7 +23,7 @@ from threefold_crm.readiness.damage.amounts import HOUR_S
 from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, ORDER_TIMES, text_of
 from threefold_crm.readiness.damage.model import LOSSES
 from threefold_crm.readiness.damage.situation import Situation
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import opening
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
 
@@ -64,7 +64,7 @@ class Subject:
     async def context(self, connection: Connection, ctx: RequestContext) -> dict[str, Any]:
         """What every template of the damage needs."""
         return {
-            "incident": await incidents.get(connection, self.incident) if self.incident else None,
+            "incident": await opening.get(connection, self.incident) if self.incident else None,
             "frame": "readiness/incident_frame.html" if self.incident else "readiness/plan_frame.html",
             "tab": "damage",
             "home": self.path,

@@ -11,9 +11,8 @@ from typing import Final
 from threefold_crm.exchange import import_cells
 from threefold_crm.exchange.exports import BOM
 from threefold_crm.readiness.damage import estimates, model
-from threefold_crm.readiness.damage.estimates import Damage
+from threefold_crm.readiness.damage.estimates import PRODUCT_ROWS, SOURCES, Damage
 from threefold_crm.readiness.damage.model import LOSSES, Estimate, Share
-from threefold_crm.readiness.damage.summary import PRODUCT_ROWS, SOURCES
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection
 

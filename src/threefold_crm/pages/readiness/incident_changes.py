@@ -12,7 +12,7 @@ from threefold_crm.pages import forms
 from threefold_crm.pages.readiness import incident_forms
 from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import id_of, require_staff, with_message
-from threefold_crm.readiness.incidents import incidents, opening, steps, timeline
+from threefold_crm.readiness.incidents import opening, steps, timeline
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx
 from threefold_crm.services import desk_of, is_desk
 
@@ -45,7 +45,7 @@ async def open_incident(request: Request, ctx: CurrentContext) -> Response:
     values = incident_forms.values_of(incident_forms.NEW, await submitted(request, ctx))
 
     async def work(tx: Tx) -> Reply:
-        row = await incidents.open_by_hand(tx, **values)
+        row = await opening.open_by_hand(tx, **values)
         if is_desk(request):
             await desk_of(request).note_silence(tx)
         message = (
@@ -59,14 +59,14 @@ async def open_incident(request: Request, ctx: CurrentContext) -> Response:
 @router.post("/incidents/{incident}/edit")
 async def change_facts(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = incident_forms.changes_of(incident_forms.FACTS, await submitted(request, ctx)), id_of(incident)
-    return await saved(ctx, lambda tx: incidents.change(tx, id_, values), "Saved.", f"/incidents/{id_}")
+    return await saved(ctx, lambda tx: opening.change(tx, id_, values), "Saved.", f"/incidents/{id_}")
 
 
 @router.post("/incidents/{incident}/next-update")
 async def set_next_update(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = incident_forms.values_of(incident_forms.NEXT_UPDATE, await submitted(request, ctx)), id_of(incident)
     message = "The next update is set." if values["next_update_at"] else "No further update is promised."
-    return await saved(ctx, lambda tx: incidents.change(tx, id_, values), message)
+    return await saved(ctx, lambda tx: opening.change(tx, id_, values), message)
 
 
 @router.post("/incidents/{incident}/entries")
@@ -74,7 +74,7 @@ async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> R
     values, id_ = incident_forms.values_of(incident_forms.ENTRY, await submitted(request, ctx)), id_of(incident)
 
     async def write(tx: Tx) -> UUID:
-        return await timeline.add_entry(tx, (await incidents.leading(tx.connection, id_))["id"], **values)
+        return await timeline.add_entry(tx, (await opening.leading(tx.connection, id_))["id"], **values)
 
     return await saved(ctx, write, f"The {values['kind']} is in the timeline.")
 
@@ -82,7 +82,7 @@ async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> R
 @router.post("/incidents/{incident}/calls")
 async def request_calls(request: Request, ctx: CurrentContext, incident: str) -> Response:
     to, id_ = (await submitted(request, ctx)).get("to", ""), id_of(incident)
-    return await saved(ctx, lambda tx: incidents.request_calls(tx, id_, to), "The request is saved.")
+    return await saved(ctx, lambda tx: opening.request_calls(tx, id_, to), "The request is saved.")
 
 
 @router.post("/incidents/{incident}/steps")

@@ -11,7 +11,7 @@ from threefold_crm.model.validation import parse_text
 from threefold_crm.pages import record_forms
 from threefold_crm.pages.typing_context import writing_of
 from threefold_crm.readiness.incidents.entries import MAX_TEXT
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.parts import SCENARIOS
 
 _SCENARIO: Final = Field("scenario", FieldType.CHOICE, required=True, choices=tuple(SCENARIOS))
 _SUMMARY: Final = Field("summary", FieldType.LONG, maximum=MAX_TEXT, default="")

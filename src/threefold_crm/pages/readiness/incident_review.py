@@ -13,10 +13,10 @@ from threefold_crm.pages.readiness import incident_forms
 from threefold_crm.pages.readiness.incident_changes import saved, submitted
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
-from threefold_crm.readiness.damage import summary as damage
-from threefold_crm.readiness.incidents import closing, incidents, printed, review, steps
+from threefold_crm.readiness.damage import estimates as damage
+from threefold_crm.readiness.incidents import measures, opening, review, steps
 from threefold_crm.readiness.plan.export import board
-from threefold_crm.readiness.plan.objectives import span
+from threefold_crm.readiness.plan.parts import span
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, CurrentContext, Tx
 
@@ -33,8 +33,8 @@ async def owners(connection: Connection, members: Sequence[Mapping[str, Any]]) -
 async def resolve_form(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.leading(connection, id_of(incident))
-        warnings = await closing.warnings(connection, row["id"])
+        row = await opening.leading(connection, id_of(incident))
+        warnings = await review.closing_warnings(connection, row["id"])
         open_steps = sum(step["done_at"] is None for step in await steps.steps_of(connection, row["id"]))
     context = {"incident": row, "warnings": warnings, "open_steps": open_steps}
     return render(request, "readiness/incident_resolve.html", context)
@@ -44,26 +44,26 @@ async def resolve_form(request: Request, ctx: CurrentContext, incident: str) -> 
 async def resolve(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = incident_forms.values_of(incident_forms.RESOLUTION, await submitted(request, ctx)), id_of(incident)
     message = "The incident is resolved."
-    return await saved(ctx, lambda tx: closing.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
+    return await saved(ctx, lambda tx: review.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
 
 
 @router.post("/incidents/{incident}/reopen")
 async def reopen(ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(incident)
-    return await saved(ctx, lambda tx: closing.reopen(tx, id_), "The incident is open again.", f"/incidents/{id_}")
+    return await saved(ctx, lambda tx: review.reopen(tx, id_), "The incident is open again.", f"/incidents/{id_}")
 
 
 @router.get("/incidents/{incident}/review")
 async def review_page(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.leading(connection, id_of(incident))
+        row = await opening.leading(connection, id_of(incident))
         read, names = await review.read(connection, row), await owners(connection, await board(connection))
         context: dict[str, Any] = {"incident": row, "tab": "review", "review": read, "owners": names}
         if request.headers.get("hx-target") != "review-actions":
             context["damage"] = await damage.figures(connection, row["id"])
-    context |= {"objectives": printed.objective_rows(read.measures), "duration": span}
+    context |= {"objectives": measures.objective_rows(read.measures), "duration": span}
     return render(
         request, "readiness/incident_review.html", context | incident_forms.form_of(incident_forms.FINDINGS, row)
     )
@@ -76,9 +76,9 @@ async def save_review(request: Request, ctx: CurrentContext, incident: str) -> R
     values, complete = incident_forms.changes_of(incident_forms.FINDINGS, texts), texts.get("complete") == "true"
 
     async def save(tx: Tx) -> None:
-        await incidents.change(tx, id_, values)
+        await opening.change(tx, id_, values)
         if complete:
-            await closing.complete_review(tx, id_)
+            await review.complete_review(tx, id_)
 
     return await saved(ctx, save, "The review is complete." if complete else "Saved.", f"/incidents/{id_}/review")
 
@@ -93,7 +93,7 @@ async def add_action(request: Request, ctx: CurrentContext, incident: str) -> Re
 async def report(ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.leading(connection, id_of(incident))
+        row = await opening.leading(connection, id_of(incident))
         document = await review.report(connection, row)
     name = f"incident-{row['began_at']:%Y-%m-%d}.pdf"
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}

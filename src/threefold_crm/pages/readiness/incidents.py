@@ -19,12 +19,10 @@ from threefold_crm.pages.query_parameters import OptionalNumber, id_or_none
 from threefold_crm.pages.readiness import incident_changes, incident_forms, incident_review
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
-from threefold_crm.readiness.incidents import incidents, measures, scripts, steps, timeline
-from threefold_crm.readiness.outreach import summary as outreach
+from threefold_crm.readiness.incidents import measures, opening, scripts, steps, timeline
+from threefold_crm.readiness.outreach import results as outreach
 from threefold_crm.readiness.plan import tables as plan_tables
-from threefold_crm.readiness.plan.objectives import span
-from threefold_crm.readiness.plan.parts import BOARD
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.parts import BOARD, SCENARIOS, span
 from threefold_crm.request_context import Connection, CurrentContext, Row
 
 router = APIRouter(include_in_schema=False)
@@ -38,7 +36,7 @@ async def listing(request: Request, ctx: CurrentContext, page: OptionalNumber = 
     require_staff(ctx.actor)
     number = min(max(page or 1, 1), _MAX_PAGE)
     async with ctx.read() as connection:
-        rows = await incidents.listed(connection, _PAGE_SIZE + 1, (number - 1) * _PAGE_SIZE)
+        rows = await opening.listed(connection, _PAGE_SIZE + 1, (number - 1) * _PAGE_SIZE)
     shown = [row | {"outage": span(measures.since(row, row["restored_at"]))} for row in rows[:_PAGE_SIZE]]
     context = {"rows": shown, "page": number, "more": len(rows) > _PAGE_SIZE, "scenarios": SCENARIOS}
     return render(request, "readiness/incidents.html", context)
@@ -80,7 +78,7 @@ def _zone(name: str) -> tzinfo:
 async def head(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.get(connection, id_of(incident))
+        row = await opening.get(connection, id_of(incident))
     return render(request, "readiness/incident_head.html", {"incident": row})
 
 
@@ -88,7 +86,7 @@ async def head(request: Request, ctx: CurrentContext, incident: str) -> Response
 async def edit(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.leading(connection, id_of(incident))
+        row = await opening.leading(connection, id_of(incident))
     context = {"incident": row, "scenarios": SCENARIOS, **incident_forms.form_of(incident_forms.FACTS, row)}
     return render(request, "readiness/incident_edit.html", context)
 
@@ -105,7 +103,7 @@ async def overview(
     id_, target = id_of(incident), request.headers.get("hx-target", "")
     part = target if request.headers.get("hx-request") == "true" and target in _PARTS else ""
     async with ctx.read() as connection:
-        row = await incidents.leading(connection, id_)
+        row = await opening.leading(connection, id_)
         if row["id"] != id_:
             to = f"/incidents/{row['id']}"
             return Response(headers={"HX-Redirect": to}) if part else RedirectResponse(to, 303)
@@ -116,11 +114,11 @@ async def overview(
 
 
 async def _facts(connection: Connection, incident: Row) -> dict[str, Any]:
-    others = await incidents.listed(connection, _PAGE_SIZE, only_open=True) if incident["state"] == "open" else []
+    others = await opening.listed(connection, _PAGE_SIZE, only_open=True) if incident["state"] == "open" else []
     return {
         "scenario": SCENARIOS.get(incident["scenario"], incident["scenario"]),
         "others": [row for row in others if row["id"] != incident["id"] and row["exercise"] == incident["exercise"]],
-        "duplicates": await incidents.duplicates_of(connection, incident["id"]),
+        "duplicates": await opening.duplicates_of(connection, incident["id"]),
         "decisions": [
             row for row in await timeline.entries_of(connection, incident["id"]) if row["kind"] == "decision"
         ],

@@ -18,10 +18,10 @@ from threefold_crm.pages.readiness import outreach_compose, outreach_forms
 from threefold_crm.pages.readiness.outreach_compose import number_of, router
 from threefold_crm.pages.rendering import render, to_response
 from threefold_crm.pages.staff import form_of, id_of, require_staff, text_fields, with_message
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.incidents.timeline import add_entry
-from threefold_crm.readiness.outreach import audience, messages, results, summary
-from threefold_crm.readiness.outreach import scope as scopes
+from threefold_crm.readiness.outreach import audience, messages, results
+from threefold_crm.readiness.outreach import audience as scopes
 from threefold_crm.readiness.outreach.audience import Audience
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.request_context import Connection, CurrentContext, Reply, Row, Tx
@@ -44,7 +44,7 @@ _DONE: Final = {
 async def tab(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.get(connection, id_of(incident))
+        row = await opening.get(connection, id_of(incident))
         if row["duplicate_of"]:
             return RedirectResponse(_TAB.format(incident=row["duplicate_of"]), 303)
         context = await outreach_compose.form_context(connection, row, {})
@@ -56,7 +56,7 @@ async def tab(request: Request, ctx: CurrentContext, incident: str) -> Response:
 async def progress(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        context = await _progress_context(connection, await incidents.get(connection, id_of(incident)))
+        context = await _progress_context(connection, await opening.get(connection, id_of(incident)))
     return render(request, "readiness/outreach_progress.html", context)
 
 
@@ -65,7 +65,7 @@ async def counts(request: Request, ctx: CurrentContext, incident: str) -> Respon
     """The numbers of the scope. They are loaded after the page, because they read all contacts."""
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await incidents.get(connection, id_of(incident))
+        row = await opening.get(connection, id_of(incident))
         scope = await scopes.scope_of(connection, row["id"])
         newest = next(iter(await messages.of_incident(connection, row["id"])), None)
         is_extensible = newest is not None and (
@@ -84,12 +84,12 @@ async def save_scope(request: Request, ctx: CurrentContext, incident: str) -> Re
     id_, form = id_of(incident), await form_of(request)
 
     async def work(tx: Tx) -> Reply:
-        await incidents.get(tx.connection, id_)
+        await opening.get(tx.connection, id_)
         scope = await outreach_forms.scope_from(tx.connection, form)
         is_changed = scope != await scopes.scope_of(tx.connection, id_)
-        await scopes.save(tx, id_, scope)
+        await scopes.save_scope(tx, id_, scope)
         if is_changed:
-            await add_entry(tx, id_, "changed", f"Affected: {await scopes.describe(tx.connection, scope)}")
+            await add_entry(tx, id_, "changed", f"Affected: {await scopes.describe_scope(tx.connection, scope)}")
         return Reply(204)
 
     errors: dict[str, str] = {}
@@ -100,7 +100,7 @@ async def save_scope(request: Request, ctx: CurrentContext, incident: str) -> Re
             raise
         errors = error.fields
     async with ctx.read() as connection:
-        context = await _scope_context(connection, await incidents.get(connection, id_))
+        context = await _scope_context(connection, await opening.get(connection, id_))
     if errors:
         context |= {"scope_errors": errors, "typed": text_fields(form), "chosen": outreach_forms.chosen_products(form)}
         return render(request, "readiness/outreach_scope.html", context, status=422)
@@ -133,7 +133,7 @@ async def recipients(request: Request, ctx: CurrentContext, incident: str, numbe
     state = state if state in results.STATES else ""
     after, before = request.query_params.get("after"), request.query_params.get("before")
     async with ctx.read() as connection:
-        row = await incidents.get(connection, id_of(incident))
+        row = await opening.get(connection, id_of(incident))
         message = await _shown(connection, await messages.get(connection, row["id"], number_of(number)))
         rows, preceding, following = await results.page(connection, message, state, after, before)
     context = {"incident": row, "tab": "outreach", "message": message, "state": state, "states": results.STATES}
@@ -166,7 +166,7 @@ async def _scope_context(connection: Connection, incident: Row) -> dict[str, Any
     typed = {"countries": ", ".join(scope.countries), "cities": ", ".join(scope.cities)}
     return {
         "incident": incident,
-        "whom": await scopes.describe(connection, scope),
+        "whom": await scopes.describe_scope(connection, scope),
         "products": products,
         "has_more_products": len(products) >= outreach_forms.MAX_LISTED_PRODUCTS,
         "chosen": scope.products,
@@ -184,7 +184,7 @@ async def _progress_context(connection: Connection, incident: Row) -> dict[str, 
 async def _shown(connection: Connection, message: Row) -> Row:
     return message | {
         "subject": Text(**message["texts"][0]).filled(message["shared"])[0],
-        "label": summary.STATE_LABELS[message["state"]],
+        "label": results.STATE_LABELS[message["state"]],
         "results": await results.of_message(connection, message),
         "next_wave": await messages.next_wave(connection, message["id"]),
     }

@@ -16,9 +16,9 @@ from threefold_crm.pages import forms
 from threefold_crm.pages.readiness import outreach_forms
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import error_alert, id_of, require_staff, with_message
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.outreach import audience, messages, texts
-from threefold_crm.readiness.outreach import scope as scopes
+from threefold_crm.readiness.outreach import audience as scopes
 from threefold_crm.readiness.outreach.audience import Audience
 from threefold_crm.readiness.outreach.messages import Draft, Wording
 from threefold_crm.readiness.plan import placeholders
@@ -91,7 +91,7 @@ async def _preview(connection: Connection, context: Mapping[str, Any]) -> dict[s
         "waves": found.waves,
         "samples": samples,
         "draft": draft,
-        "whom": await scopes.describe(connection, wording.scope),
+        "whom": await scopes.describe_scope(connection, wording.scope),
         "minutes": -(-found.counts["will_be_told"] // draft.per_minute),
         "over_limit": await limits.warning(connection, found.counts["will_be_told"], draft.per_minute),
         "often_empty": {name: what for name, what in _OFTEN_EMPTY.items() if draft.uses(name)},
@@ -106,7 +106,7 @@ async def _form(
 ) -> Response:
     """The form with its preview, or with what is wrong."""
     async with ctx.read() as connection:
-        context = await form_context(connection, await incidents.get(connection, incident_id), sent)
+        context = await form_context(connection, await opening.get(connection, incident_id), sent)
         try:
             context["preview"] = await _preview(connection, context)
         except Invalid as invalid:
@@ -131,7 +131,7 @@ async def send_test(request: Request, ctx: CurrentContext, incident: str) -> Res
     id_, sent = id_of(incident), await forms.fields(request)
 
     async def work(tx: Tx) -> Reply:
-        context = await form_context(tx.connection, await incidents.get(tx.connection, id_), sent)
+        context = await form_context(tx.connection, await opening.get(tx.connection, id_), sent)
         shown = await _preview(tx.connection, context)
         address = ""
         for sample in shown["samples"]:
@@ -159,7 +159,7 @@ async def start(request: Request, ctx: CurrentContext, incident: str) -> Respons
     id_, sent = id_of(incident), await forms.fields(request)
 
     async def work(tx: Tx) -> Reply:
-        context = await form_context(tx.connection, await incidents.get(tx.connection, id_), sent)
+        context = await form_context(tx.connection, await opening.get(tx.connection, id_), sent)
         draft, wording = await _read(tx.connection, context)
         if sent.get("previewed") not in {None, outreach_forms.digest_of(wording)}:
             raise Invalid("the text or the scope has changed since the preview", hint="read this preview, then start")

@@ -15,8 +15,8 @@ from threefold_crm.model.written_numbers import read_whole
 from threefold_crm.model.written_values import read_country, visible
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.readiness.outreach import messages, texts
+from threefold_crm.readiness.outreach.audience import Scope
 from threefold_crm.readiness.outreach.messages import Draft, Wording
-from threefold_crm.readiness.outreach.scope import Scope
 from threefold_crm.request_context import Connection, Row
 
 MAX_LISTED_PRODUCTS: Final = 100

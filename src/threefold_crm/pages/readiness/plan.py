@@ -18,8 +18,8 @@ from threefold_crm.pages.readiness import plan_parts
 from threefold_crm.pages.readiness.plan_scripts import router
 from threefold_crm.pages.readiness.plan_tabs import change, history_tab, render_tab
 from threefold_crm.pages.staff import require_administrator, require_staff, with_message
-from threefold_crm.readiness.plan import entries, reading, versions
-from threefold_crm.readiness.plan.findings import findings_of
+from threefold_crm.readiness.plan import entries, export, versions
+from threefold_crm.readiness.plan.contents import findings_of
 from threefold_crm.readiness.plan.parts import PARTS
 from threefold_crm.readiness.plan.printed import document_of
 from threefold_crm.request_context import CurrentContext, RequestContext
@@ -42,8 +42,8 @@ async def overview(request: Request, ctx: CurrentContext) -> Response:
 
 async def _overview(request: Request, ctx: RequestContext) -> Response:
     async with ctx.read() as connection:
-        plan = await reading.read_plan(connection)
-        approvals = await reading.approvals(connection, _MAX_VERSIONS_SHOWN)
+        plan = await export.read_plan(connection)
+        approvals = await export.approvals(connection, _MAX_VERSIONS_SHOWN)
     measured = edge_services_of(request).site().protection.findings
     context = {"plan": plan, "measured": measured, "findings": findings_of(plan), "approvals": approvals}
     return render_tab(request, "plan.html", context)
@@ -88,7 +88,7 @@ async def print_plan(
     require_staff(ctx.actor)
     async with ctx.read() as connection:
         if version is None:
-            document = document_of(await reading.read_plan(connection))
+            document = document_of(await export.read_plan(connection))
         else:
             document = await versions.document_at(connection, version)
         now = await database_now(connection)

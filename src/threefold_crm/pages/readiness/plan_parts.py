@@ -15,7 +15,7 @@ from threefold_crm.pages.readiness.plan_tabs import change, history_tab, render_
 from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import id_of, require_administrator, require_staff, version_of, with_message
 from threefold_crm.pages.typing_context import writing_of
-from threefold_crm.readiness.plan import entries, parts, reading, starter, tables, versions
+from threefold_crm.readiness.plan import entries, export, parts, starter, tables, versions
 from threefold_crm.readiness.plan.parts import BOARD, PARTS, SCRIPTS, STEPS, Part
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 
@@ -38,7 +38,7 @@ async def listing(request: Request, ctx: CurrentContext, part: APart) -> Respons
 
 async def list_tab(request: Request, ctx: RequestContext, name: str) -> Response:
     async with ctx.read() as connection:
-        plan = await reading.read_plan(connection)
+        plan = await export.read_plan(connection)
     return render_tab(request, f"plan_{name}.html", {"plan": plan, "drafts_token": versions.drafts_token(plan)})
 
 

@@ -8,8 +8,8 @@ from typing import Any, Final
 from fastapi import Request, Response
 
 from threefold_crm.pages.rendering import render
-from threefold_crm.readiness.plan import contents, history, objectives, parts, placeholders
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan import contents, history, parts, placeholders
+from threefold_crm.readiness.plan.parts import SCENARIOS
 from threefold_crm.request_context import RequestContext, Tx, no_content
 
 _HISTORY_PAGE_SIZE: Final = 50
@@ -17,7 +17,7 @@ _COMMON: Final = {
     "SCENARIOS": SCENARIOS,
     "CHANNELS": parts.CHANNELS,
     "PLACEHOLDERS": placeholders.PLACEHOLDERS,
-    "span": objectives.span,
+    "span": parts.span,
     "agreement_state": contents.agreement_state,
     "example": lambda text: placeholders.fill(text, placeholders.EXAMPLES),
 }

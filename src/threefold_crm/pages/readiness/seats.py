@@ -16,8 +16,8 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.pages import forms
 from threefold_crm.pages.readiness.plan_tabs import change, render_tab
 from threefold_crm.pages.staff import id_of, require_administrator, require_staff, with_message
-from threefold_crm.readiness.incidents import incidents
-from threefold_crm.readiness.plan import reading, seats, tables
+from threefold_crm.readiness.incidents import opening
+from threefold_crm.readiness.plan import export, seats, tables
 from threefold_crm.readiness.plan.parts import AGREEMENTS
 from threefold_crm.request_context import CurrentContext, RequestContext, Tx
 from threefold_crm.services import edge_services_of
@@ -38,10 +38,10 @@ async def _tab(
     """Render an incident's tab for the extra seats. ``links`` holds the new invitations, by seat."""
     async with ctx.read() as connection:
         context = {
-            "incident": await incidents.get(connection, incident),
+            "incident": await opening.get(connection, incident),
             "agreements": [row for row in await tables.listed(connection, AGREEMENTS) if row["seats"]],
-            "seats": await reading.seats(connection),
-            "today": await reading.today(connection),
+            "seats": await export.seats(connection),
+            "today": await export.today(connection),
         }
     return render_tab(request, "seats.html", {**context, "tab": "seats", "links": links or {}})
 

@@ -7,7 +7,7 @@ from decimal import Decimal
 from typing import Final
 
 from threefold.kernel.output.words import exact_duration
-from threefold_crm.model.money import money
+from threefold_crm.model.written_numbers import money
 
 WHOLE: Final = 10_000  # 100% in hundredths of a percent
 HOUR_S: Final = 3_600

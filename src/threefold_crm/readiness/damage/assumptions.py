@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from threefold_crm.model.money import money
+from threefold_crm.model.written_numbers import money
 from threefold_crm.readiness.damage import amounts
 
 MIN_HISTORY_DAYS: Final = 30

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from threefold.kernel.output.words import plural
-from threefold_crm.model.money import money
+from threefold_crm.model.written_numbers import money
 from threefold_crm.readiness.damage.amounts import DAY_S, HOUR_S, WHOLE, allocate, divide, duration, percent
 from threefold_crm.readiness.damage.assumptions import Assumed, Value
 

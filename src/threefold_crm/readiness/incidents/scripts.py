@@ -11,7 +11,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold_crm.readiness import gaps
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.outreach.texts import time_text
 from threefold_crm.readiness.plan.placeholders import PLACEHOLDERS
 from threefold_crm.readiness.plan.scripts import approved_scripts
@@ -56,7 +56,7 @@ async def for_customer(connection: Connection, customer: Row, channel: str, now:
     """
     found = []
     language = customer.get("language", "")
-    for incident in await incidents.listed(connection, _MAX_INCIDENTS, only_open=True):
+    for incident in await opening.listed(connection, _MAX_INCIDENTS, only_open=True):
         values = _values(incident, customer, now)
         scripts = in_language(await approved_scripts(connection, incident["scenario"], channel), language)
         filled = [script | {"text": gaps.fill(script["body"], values)} for script in scripts]

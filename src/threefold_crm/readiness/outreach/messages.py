@@ -13,11 +13,11 @@ from psycopg.types.json import Jsonb
 from threefold.kernel.errors import NotFound
 from threefold_crm.mail_out import outreach_mail, overview, queue, refusals
 from threefold_crm.model.errors import Conflict
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.incidents.timeline import add_entry
 from threefold_crm.readiness.outreach import audience, texts
-from threefold_crm.readiness.outreach import scope as scopes
-from threefold_crm.readiness.outreach.scope import Scope
+from threefold_crm.readiness.outreach import audience as scopes
+from threefold_crm.readiness.outreach.audience import Scope
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.request_context import Change, Connection, Row, Tx
 
@@ -125,7 +125,7 @@ async def start(tx: Tx, incident_id: UUID, draft: Draft, scope: Scope, number: i
     values = {"id": tx.new_id(), "incident_id": incident_id, "number": number, "texts": Jsonb(stored)}
     values |= {"shared": Jsonb(await shared_values(tx.connection, incident_id)), "scope": Jsonb(scope.as_record())}
     await tx.connection.execute(_INSERT, values | {"per_minute": draft.per_minute, "automatic": draft.automatic})
-    whom = await scopes.describe(tx.connection, scope)
+    whom = await scopes.describe_scope(tx.connection, scope)
     await note(tx, values, "started", f"started for {whom}, at most {draft.per_minute:,} e-mails a minute")
     return True
 
@@ -195,7 +195,7 @@ async def extend(tx: Tx, incident_id: UUID, number: int) -> None:
     scope = await scopes.scope_of(tx.connection, incident_id)
     await tx.connection.execute(_EXTEND, [Jsonb(scope.as_record()), message["id"]])
     if message["state"] not in UNFINISHED or scope.as_record() != message["scope"]:
-        whom = await scopes.describe(tx.connection, scope)
+        whom = await scopes.describe_scope(tx.connection, scope)
         await note(tx, message, "extended", f"it now goes to those not yet told among {whom}")
 
 
@@ -214,7 +214,7 @@ async def note(tx: Tx, message: Row, event: str, text: str, **data: int) -> None
 
 async def _lock_incident(tx: Tx, incident_id: UUID) -> tuple[Row, list[Row]]:
     await tx.connection.execute("SELECT FROM crm.incidents WHERE id = %s FOR NO KEY UPDATE", [incident_id])
-    return await incidents.get(tx.connection, incident_id), await of_incident(tx.connection, incident_id)
+    return await opening.get(tx.connection, incident_id), await of_incident(tx.connection, incident_id)
 
 
 async def _lock(tx: Tx, incident_id: UUID, number: int) -> Row:

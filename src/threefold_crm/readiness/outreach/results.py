@@ -1,4 +1,8 @@
-"""Who was reached and who answered: the counts of a message, and its list of recipients."""
+"""Who was reached and who answered: the counts of a message, and its list of recipients.
+
+`figures` and `section` give the outreach of a whole incident in numbers, for its review and its export. They name no
+customers.
+"""
 # ruff: noqa: S608 - statements are built from constants
 
 from __future__ import annotations
@@ -7,10 +11,14 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
 from typing import Any, Final
+from uuid import UUID
 
 from threefold.kernel.errors import BadInput
+from threefold.ui.printing.document import DocumentSection, DocumentTable
 from threefold_crm.mail_out import refusals
-from threefold_crm.model.paging import PagePosition, cut, page_request
+from threefold_crm.model.list_query import PagePosition, cut, page_request
+from threefold_crm.readiness.outreach import messages
+from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.request_context import Connection, Row
 
 STATES: Final = {
@@ -22,6 +30,28 @@ STATES: Final = {
 }
 _SORT: Final = "wave"
 _BATCH_SIZE: Final = 1000
+
+STATE_LABELS: Final = {
+    "running": "Being sent",
+    "paused": "Paused",
+    "held": "Waiting for release",
+    "stopped": "Stopped",
+    "done": "Finished",
+}
+_FIGURE_COUNTS: Final = {
+    "affected": "all",
+    "sent": "reached",
+    "answered": "answered",
+    "waiting": "waiting",
+    "failed": "failed",
+    "left_out": "left_out",
+}
+# A customer is told by the first message that reaches them, so an update or the all-clear does not move `last_told_at`.
+_TOLD: Final = """
+    SELECT count(*) AS customers, min(first) AS first_sent_at, max(first) AS last_told_at, max(last) AS last_sent_at
+    FROM (SELECT min(settled_at) AS first, max(settled_at) AS last FROM crm.outgoing_mail
+          WHERE outreach_id = ANY(%s::uuid[]) AND state = 'sent' GROUP BY contact_id) told
+"""
 
 
 @dataclass(slots=True)
@@ -106,3 +136,34 @@ _LIST: Final = f"""
         LEFT JOIN crm.contacts c ON c.id = r.contact_id LEFT JOIN crm.accounts a ON a.id = c.account_id
     ORDER BY wave {{direction}}, contact_id {{direction}}
 """
+
+
+async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
+    """The sums over all messages, and each of the ``messages``, oldest first. ``sent`` includes ``answered``."""
+    listed: list[dict[str, Any]] = []
+    stored = await messages.of_incident(connection, incident_id)
+    for message in reversed(stored):
+        found = await of_message(connection, message)
+        subject, _ = Text(**message["texts"][0]).filled(message["shared"])
+        counts = {name: found.total[key] for name, key in _FIGURE_COUNTS.items()}
+        listed.append({"number": message["number"], "subject": subject, "state": message["state"], **counts})
+    cursor = await connection.execute(_TOLD, [[each["id"] for each in stored]], prepare=False)
+    return {
+        "messages": listed,
+        **{name: sum(each[name] for each in listed) for name in _FIGURE_COUNTS if name != "affected"},
+        **(await cursor.fetchall())[0],
+        "sending": any(each["state"] in messages.UNFINISHED or each["waiting"] for each in listed),
+    }
+
+
+async def section(connection: Connection, incident_id: UUID) -> DocumentSection:
+    rows = tuple(
+        (
+            f"{each['number']}. {each['subject']}",
+            STATE_LABELS[each["state"]],
+            *(f"{each[name]:,}" for name in _FIGURE_COUNTS),
+        )
+        for each in (await figures(connection, incident_id))["messages"]
+    )
+    columns = ("Message", "State", *(name.replace("_", " ").capitalize() for name in _FIGURE_COUNTS))
+    return DocumentSection("Messages to customers", (DocumentTable(columns, rows, "No message was sent."),))

@@ -2,22 +2,40 @@
 
 Each step is one transaction that locks the message's row, and a recipient gets its e-mail in the transaction that marks
 it. So any number of processes may run the loop, and a crash or a fail-over repeats nothing.
+
+`due_share` decides how many e-mails of a message enter the queue now. They enter at even intervals, and the queue holds
+only those of a few seconds. So an outage of the mail server builds no backlog. The limit itself is enforced when an
+e-mail is claimed (mail_out/outreach_mail.py).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime, timedelta
 from typing import Final
 from uuid import UUID
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold_crm.mail_out import outreach_mail, queue, refusals
-from threefold_crm.model.actor import SYSTEM
-from threefold_crm.readiness.outreach import audience, messages, pace, results
+from threefold_crm.model.permissions import SYSTEM
+from threefold_crm.readiness.outreach import audience, messages, results
 from threefold_crm.request_context import Change, Row, Tx
 from threefold_crm.sql.database import Database
+
+_CATCH_UP: Final = timedelta(seconds=2)  # the loop runs about once a second
+_QUEUED_SECONDS: Final = 5
+_MAX_QUEUED: Final = 100
+
+
+def due_share(per_minute: int, next_at: datetime, now: datetime, queued: int) -> tuple[int, datetime]:
+    """The number of e-mails, and the next ``next_at``. ``queued``: those that wait for their first attempt."""
+    interval = timedelta(minutes=1) / per_minute
+    since = max(next_at, now - _CATCH_UP)
+    room = min(per_minute * _QUEUED_SECONDS // 60 + 1, _MAX_QUEUED) - queued
+    count = max(0, min((now - since) // interval + 1, room))
+    return count, since + count * interval
 
 
 async def run(database: Database, clock: Clock, allowed: Callable[[], bool], poll_s: float = 1.0) -> None:
@@ -92,7 +110,7 @@ async def _set(tx: Tx, message: Row, state: str, wave: int | None) -> None:
 
 
 async def _fill_queue(tx: Tx, message: Row, queued: int) -> None:
-    count, next_at = pace.share(message["per_minute"], message["next_at"], tx.now, queued)
+    count, next_at = due_share(message["per_minute"], message["next_at"], tx.now, queued)
     if not count:
         return
     await tx.connection.execute("UPDATE crm.outreach_messages SET next_at = %s WHERE id = %s", [next_at, message["id"]])

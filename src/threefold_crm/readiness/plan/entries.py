@@ -7,9 +7,8 @@ from typing import Any
 from uuid import UUID
 
 from threefold_crm.model.errors import Conflict
-from threefold_crm.readiness.plan import logins, starter, tables
-from threefold_crm.readiness.plan.parts import AGREEMENTS, MAX_ENTRIES, SCRIPTS, STEPS, Part
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan import seats, starter, tables
+from threefold_crm.readiness.plan.parts import AGREEMENTS, MAX_ENTRIES, SCENARIOS, SCRIPTS, STEPS, Part
 from threefold_crm.request_context import Row, Tx
 
 
@@ -99,5 +98,5 @@ def _check_room(part: Part, rows: Sequence[Row]) -> None:
 
 async def _with_seats(tx: Tx, part: Part, row: Row) -> Row:
     if part is AGREEMENTS:
-        await logins.prepare(tx, row)
+        await seats.prepare_logins(tx, row)
     return row

@@ -1,19 +1,73 @@
-"""The plan as plain data for JSON. The stores keep this form, so its field names are part of a format."""
+"""Reads the whole plan in one snapshot. It only reads, so it works on a standby.
+
+`export_plan` returns the plan as plain data for JSON. The stores keep this form, so its field names are part of a
+format.
+"""
 
 from __future__ import annotations
 
 import json
-from typing import Any
+from datetime import date
+from typing import Any, Final
+from zoneinfo import ZoneInfo
+
+from psycopg.pq import TransactionStatus
 
 from threefold.kernel.parsing.time_text import iso
 from threefold_crm.readiness.plan import tables
-from threefold_crm.readiness.plan.contents import Entry, Plan, objectives_of, substitute_of
-from threefold_crm.readiness.plan.findings import findings_of
-from threefold_crm.readiness.plan.parts import BOARD, PRIORITIES
+from threefold_crm.readiness.plan.contents import Entry, Plan, findings_of, objectives_of, substitute_of
+from threefold_crm.readiness.plan.parts import AGREEMENTS, BOARD, PRIORITIES, SCENARIOS, SCRIPTS, STEPS
 from threefold_crm.readiness.plan.printed import document_of
-from threefold_crm.readiness.plan.reading import read_plan
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
-from threefold_crm.request_context import Connection
+from threefold_crm.readiness.plan.scripts import approved_scripts
+from threefold_crm.request_context import Connection, Row
+
+_APPROVALS: Final = """
+    SELECT number, approved_by, created_at, note, digest FROM crm.plan_versions ORDER BY number DESC LIMIT %s
+"""
+_SEATS: Final = """
+    SELECT s.id, s.agreement_id, s.number, s.user_id, s.incident_id, s.updated_at, u.email,
+           coalesce(u.full_name, 'Extra seat ' || s.number) AS name
+    FROM crm.plan_seats s LEFT JOIN crm.users u ON u.id = s.user_id WHERE s.deleted_at IS NULL ORDER BY s.number
+"""
+
+
+async def read_plan(connection: Connection) -> Plan:
+    if connection.info.transaction_status != TransactionStatus.IDLE:
+        return await _read(connection)
+    async with connection.transaction():
+        await connection.execute("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ, READ ONLY")
+        return await _read(connection)
+
+
+async def _read(connection: Connection) -> Plan:
+    return Plan(
+        await today(connection),
+        board=await tables.listed(connection, BOARD),
+        priorities=await tables.listed(connection, PRIORITIES),
+        steps=await tables.listed(connection, STEPS),
+        agreements=await tables.listed(connection, AGREEMENTS),
+        drafts=await tables.listed(connection, SCRIPTS),
+        scripts=await approved_scripts(connection, ""),
+        seats=await seats(connection),
+        approval=next(iter(await approvals(connection, 1)), None),
+    )
+
+
+async def today(connection: Connection) -> date:
+    """The date in the office's time zone, by the database's clock."""
+    row = (await (await connection.execute("SELECT zone, now() FROM crm.office")).fetchall())[0]
+    day: date = row["now"].astimezone(ZoneInfo(row["zone"])).date()
+    return day
+
+
+async def approvals(connection: Connection, limit: int) -> list[Row]:
+    """The approved versions of the plan, newest first, without their documents."""
+    return await (await connection.execute(_APPROVALS, [limit])).fetchall()
+
+
+async def seats(connection: Connection) -> list[Row]:
+    """All extra seats, with the names of their logins."""
+    return await (await connection.execute(_SEATS)).fetchall()
 
 
 async def export_plan(connection: Connection) -> dict[str, Any]:

@@ -1,6 +1,9 @@
 """The parts of the plan that administrators edit, their fields, and the validation of their forms. Pure.
 
 They are not in `RECORD_TYPES`: imports, bulk changes and the generic API would bypass the rules of scripts and seats.
+
+The plan has steps and scripts for each scenario; the keys of the scenarios are stored. Recovery objectives (RTO, RPO)
+are stored in seconds.
 """
 
 from __future__ import annotations
@@ -8,14 +11,40 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from fractions import Fraction
 from typing import Any, Final
 
+from threefold.kernel.output.words import exact_duration
+from threefold.kernel.parsing.time_text import clean
 from threefold_crm.model import written_values
 from threefold_crm.model.errors import Invalid, InvalidValue
 from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.model.validation import Writing, parse_text
-from threefold_crm.readiness.plan import objectives, placeholders
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan import placeholders
+
+SCENARIOS: Final = {
+    "site-lost": "The main site is lost",
+    "database-down": "The database is down",
+    "data-damaged": "Data is damaged or deleted",
+    "attack": "An attack or ransomware",
+    "centre-lost": "The contact centre is lost",
+    "other": "Another disruption",
+}
+
+MAX_SECONDS: Final = 365 * 86_400
+_NAMES: Final = {
+    1: "s sec secs second seconds",
+    60: "m min mins minute minutes",
+    3600: "h hr hrs hour hours",
+    86_400: "d day days",
+    604_800: "w week weeks",
+}
+_UNITS: Final = {name: seconds for seconds, names in _NAMES.items() for name in names.split()}
+_ZERO: Final = frozenset({"0", "zero", "none", "no loss", "immediately", "at once"})
+_PART: Final = re.compile(r"([0-9]{1,8}(?:[.,][0-9]{1,2})?) ?([a-z]+)\.?(?:,? and |[ ,]*)")
+_HOURS_AND_MINUTES: Final = re.compile(r"([0-9]{1,3})(?: ?h ?([0-5][0-9])|:([0-5][0-9]) ?h)")
+_INVALID: Final = "must be a duration with a unit, like 30 s, 15 min, 4 h or 2 d"
+
 
 MAX_ENTRIES: Final = 300  # of one part
 MAX_SEATS: Final = 100  # of one agreement
@@ -24,6 +53,26 @@ CHANNELS: Final = {"call": "Call", "mail": "E-mail", "chat": "Chat"}
 LABELS: Final = {"scenario": SCENARIOS, "channel": CHANNELS}  # of the values of choice fields
 _LANGUAGE: Final = re.compile(r"[a-z]{2,3}(-[a-z0-9]{2,6})?")
 _MIN_PHONE_DIGITS: Final = 3
+
+
+def read_seconds(text: str) -> int:
+    """Parse a duration such as ``15 min``, ``1.5 hours``, ``1h30`` or ``0``. Raises InvalidValue."""
+    plain = " ".join(clean(text[:100]).lower().split())
+    if plain in _ZERO:
+        return 0
+    if found := _HOURS_AND_MINUTES.fullmatch(plain):
+        return int(found[1]) * 3600 + int(found[2] or found[3]) * 60
+    parts = _PART.findall(plain)
+    if not parts or _PART.sub("", plain) or any(unit not in _UNITS for _, unit in parts):
+        raise InvalidValue(_INVALID)
+    seconds = round(sum(Fraction(number.replace(",", ".")) * _UNITS[unit] for number, unit in parts))
+    if seconds > MAX_SECONDS:
+        raise InvalidValue("must be at most one year")
+    return seconds
+
+
+def span(seconds: float | None) -> str:
+    return "" if seconds is None else exact_duration(seconds)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +208,7 @@ def _read(of: Field, text: str, writing: Writing) -> Any:
     if not text and not of.required:
         return of.default
     if of.name.endswith("_seconds"):
-        return objectives.read_seconds(text)
+        return read_seconds(text)
     if of.name.endswith("phone"):
         return _read_phone(of, text)
     value = parse_text(of, text, writing)
@@ -183,7 +232,7 @@ def _read_phone(of: Field, text: str) -> str:
 def text_of(of: Field, value: Any) -> str:
     """A stored value as the text of its form field."""
     if of.name.endswith("_seconds"):
-        return objectives.span(value)
+        return span(value)
     if of.type is FieldType.BOOLEAN:
         return "true" if value else ""
     return "" if value is None else str(value)

@@ -15,11 +15,8 @@ from threefold.ui.printing.document import (
     Subheading,
 )
 from threefold.ui.printing.protection_words import findings_section
-from threefold_crm.readiness.plan.contents import Entry, Plan, agreement_state, day_text
-from threefold_crm.readiness.plan.findings import findings_of
-from threefold_crm.readiness.plan.objectives import span
-from threefold_crm.readiness.plan.parts import CHANNELS
-from threefold_crm.readiness.plan.scenarios import SCENARIOS
+from threefold_crm.readiness.plan.contents import Entry, Plan, agreement_state, day_text, findings_of
+from threefold_crm.readiness.plan.parts import CHANNELS, SCENARIOS, span
 
 TITLE = "Disaster recovery plan"
 

@@ -12,11 +12,11 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
-from threefold_crm.model.actor import SYSTEM
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.notifications import event_types
-from threefold_crm.notifications.delivery import Notice, notify
+from threefold_crm.notifications.inbox import Notice, notify
 from threefold_crm.readiness.plan.contents import REMINDER_DAYS, day_text
-from threefold_crm.readiness.plan.reading import today
+from threefold_crm.readiness.plan.export import today
 from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql.database import Database
 

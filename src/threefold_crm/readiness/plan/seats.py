@@ -1,6 +1,8 @@
-"""Unlocks the extra seats for an incident, and locks them again.
+"""The extra seats of an agreement: keeps one locked login for each, unlocks them for an incident, and locks them again.
 
-Either change also ends the seat's invitations, devices, sessions, passkeys and password, in the same transaction
+A login is an inactive user with the role employee. A trigger keeps it inactive while its seat is locked (040-plan.sql).
+
+Unlocking and locking also end the seat's invitations, devices, sessions, passkeys and password, in the same transaction
 (schema/013-seats.sql). Each request reads its session from the database, so a lock applies at once.
 """
 
@@ -15,12 +17,22 @@ from psycopg import sql
 
 from threefold.kernel.output.words import plural
 from threefold_crm.clocks import case_states
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.permissions import SEAT_NAME, Actor, Role
 from threefold_crm.model.record_types import CASES, RECORD_TYPES
+from threefold_crm.notifications.event_types import EVENT_TYPES
 from threefold_crm.readiness.incidents import tables as incidents
-from threefold_crm.readiness.plan import logins, tables
+from threefold_crm.readiness.plan import tables
 from threefold_crm.records import service as records
-from threefold_crm.request_context import Change, Row, Tx
+from threefold_crm.request_context import Change, Connection, Row, Tx
+
+TABLE: Final = "plan_seats"
+_USERS: Final = RECORD_TYPES["users"]
+# The address of a login has no mailbox, so its notifications appear on the page only.
+NO_MAIL: Final = """
+    INSERT INTO crm.notification_choices (event, user_id, on_page, by_mail) SELECT unnest(%s::text[]), %s, true, false
+"""
+MAILED_EVENTS: Final = [name for name, event in EVENT_TYPES.items() if event.default.by_mail]
 
 _SEATS: Final = """
     SELECT s.*, a.partner FROM crm.plan_seats s JOIN crm.plan_agreements a ON a.id = s.agreement_id
@@ -35,6 +47,66 @@ _OPEN_CASES: Final = """
 """
 
 
+def login_of(number: int, user: UUID) -> tuple[str, str]:
+    """The name and the address of a seat's login. A name under `.invalid` never exists (RFC 2606)."""
+    return f"{SEAT_NAME} {number}", f"seat-{number}@{user.hex[-6:]}.invalid"
+
+
+async def refuse_seat(connection: Connection, actor: Actor) -> None:
+    """Refuse the login of an extra seat with Forbidden, unless it was made an administrator."""
+    if actor.role is Role.EMPLOYEE:
+        cursor = await connection.execute("SELECT FROM crm.plan_seats WHERE user_id = %s", [actor.user])
+        if cursor.rowcount:
+            raise Forbidden("an extra seat cannot do this", hint="ask an employee of the company")
+
+
+async def prepare_logins(tx: Tx, agreement: Row) -> None:
+    """Add or remove seats until the agreement has its number. Raises Conflict if that removes an unlocked seat."""
+    wanted = 0 if agreement["deleted_at"] else agreement["seats"]
+    cursor = await tx.connection.execute(
+        "SELECT * FROM crm.plan_seats WHERE agreement_id = %s AND deleted_at IS NULL"
+        " ORDER BY incident_id IS NULL, number",
+        [agreement["id"]],
+    )
+    seats = await cursor.fetchall()
+    for seat in seats[wanted:]:
+        await _remove(tx, seat)
+    cursor = await tx.connection.execute("SELECT coalesce(max(number), 0) + 1 AS first FROM crm.plan_seats")
+    first = (await cursor.fetchall())[0]["first"]
+    for number in range(first, first + wanted - len(seats)):
+        user = await _create(tx, number)
+        await tables.insert(tx, TABLE, {"agreement_id": agreement["id"], "number": number, "user_id": user})
+
+
+async def usable_login(tx: Tx, seat: Row) -> UUID:
+    """The seat's user, or a new one if that user was deleted."""
+    user: UUID = seat["user_id"]
+    return user if await _exists(tx, user) else await _create(tx, seat["number"])
+
+
+async def _exists(tx: Tx, user: UUID) -> bool:
+    cursor = await tx.connection.execute("SELECT FROM crm.users WHERE id = %s AND deleted_at IS NULL", [user])
+    return bool(cursor.rowcount)
+
+
+async def _create(tx: Tx, number: int) -> UUID:
+    user = tx.new_id()
+    name, email = login_of(number, user)
+    await records.create(
+        tx, _USERS, {"id": user, "full_name": name, "email": email, "role": "employee", "active": False}
+    )
+    await tx.connection.execute(NO_MAIL, [MAILED_EVENTS, user])
+    return user
+
+
+async def _remove(tx: Tx, seat: Row) -> None:
+    if seat["incident_id"] is not None:
+        raise Conflict("seats of this agreement are unlocked", hint="lock them on the incident's page first")
+    await tables.update(tx, TABLE, seat, {"deleted_at": tx.now})
+    if await _exists(tx, seat["user_id"]):
+        await records.delete(tx, _USERS, seat["user_id"], None)
+
+
 async def unlock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> list[Row]:
     """Unlock the locked seats, and return them. ``only``: the id of one agreement or one seat.
 
@@ -46,8 +118,8 @@ async def unlock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> l
         raise Conflict("the incident is resolved", hint="extra seats can be unlocked only for an open incident")
     seats = await _seats(tx, None, only)
     for seat in seats:
-        user = await logins.usable_login(tx, seat)
-        seat.update(await tables.update(tx, logins.TABLE, seat, {"user_id": user, "incident_id": incident_id}))
+        user = await usable_login(tx, seat)
+        seat.update(await tables.update(tx, TABLE, seat, {"user_id": user, "incident_id": incident_id}))
         await _set_active(tx, user, active=True)
     if seats:
         text = f"Unlocked {_described(seats)}."
@@ -65,7 +137,7 @@ async def lock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> int
         return 0
     cases = await _unassign(tx, [seat["user_id"] for seat in seats])
     for seat in seats:
-        await tables.update(tx, logins.TABLE, seat, {"incident_id": None})
+        await tables.update(tx, TABLE, seat, {"incident_id": None})
         await _set_active(tx, seat["user_id"], active=False)
     text = f"Locked {_described(seats)}." + (f" {plural(cases, 'open issue')} went back to the queue." if cases else "")
     await incidents.add_entry(tx, incident_id, "seats", text, {"action": "locked", "seats": len(seats)})

@@ -13,8 +13,8 @@ from threefold.ui.printing.document import Document
 from threefold_crm.model.errors import Conflict, Stale
 from threefold_crm.readiness.plan import scripts, tables
 from threefold_crm.readiness.plan.contents import Plan
+from threefold_crm.readiness.plan.export import read_plan
 from threefold_crm.readiness.plan.printed import document_of
-from threefold_crm.readiness.plan.reading import read_plan
 from threefold_crm.request_context import Connection, Row, Tx
 
 _RELOAD: Final = "reload the page, read it again, and approve it then"
