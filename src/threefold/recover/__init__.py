@@ -7,12 +7,11 @@ three call the following steps, and each step is a package whose docstring descr
 1. `point` finds the snapshot and the part of the log for the target, and describes them with the types of `plan`.
 2. `machine` checks that this machine can run the server.
 3. `snapshot` and `wal` write the snapshot and the log into a `folder`. For `--reuse`, `reuse` does that instead.
-4. `settings` writes the server's configuration, with `conf_files`.
+4. `server_settings` writes the server's configuration, with `postgresql_conf.py` and `conf_overrides.py`.
 5. `replay` starts PostgreSQL, and opens it when the log is replayed. A long log is fetched during its replay.
 6. `files` restores the application's files for the same moment.
 
-`verification` checks stored data and recovered databases. `recording_progress.py` collects the notes and the durations
-for the result.
+`recording_progress.py` collects the notes and the durations for the result.
 
 To follow a plain recovery, read on after `placement.py` with `point/point_search.py` and `plan/replay_plan.py`, which
 choose what to restore. `snapshot/snapshot_restore.py` writes the snapshot, which it reads with
@@ -22,9 +21,18 @@ the server.
 
 The special cases add a few files each:
 
-- For a long log, `wal/wal_feed.py` and `wal/wal_feed.py` say how far PostgreSQL may replay during the fetch,
-  `replay/overlap.py` makes it wait there, and `replay/private_replay.py` chooses its settings.
+- For a long log, `wal/wal_feed.py` says how far PostgreSQL may replay during the fetch, `replay/overlap.py` makes it
+  wait there, and `replay/private_replay.py` chooses its settings.
 - For `--reuse`, `reuse/old_folder.py` checks the existing database, and `reuse/replacement.py` replaces it.
 - On another machine, `machine/machine_check.py` compares the machine with the old server, `machine/sort_changes.py`
   decides which collations differ, and `replay/indexes.py` rebuilds their indexes.
+
+The other packages and files serve the time before a recovery, or stand in for one:
+
+- `before` finds the systems and the moments that the stores have, and asks whether production still runs.
+- `attack` proposes a time before an attack, and restores the objects that an attacker has hidden.
+- `estimate` says how long a recovery takes.
+- `sheet` writes the printed instructions for a recovery on a machine that has nothing.
+- `eject` exports a store as plain base backups and WAL files, which need no Threefold.
+- `verify_stored.py` checks the stored data without restoring it, and `amcheck.py` checks a recovered database.
 """

@@ -2,9 +2,9 @@
 
 Pure, except for the functions that read files.
 
-Patroni or CloudNativePG may have managed the database.
-postgresql.auto.conf would hide the manager's values, on this node and on every clone. So the settings go into a file
-that yields to the manager, and their lines in the other files become comments:
+Patroni or CloudNativePG may have managed the database. postgresql.auto.conf would hide the manager's values, on this
+node and on every clone. So the settings go into a file that yields to the manager, and their lines in the other files
+become comments:
 
 - Patroni rewrites postgresql.conf, which includes postgresql.base.conf before Patroni's values. Where that file does
   not exist, Patroni renames postgresql.conf to it (patroni.postgresql.config).

@@ -8,13 +8,12 @@ checks the other copies of the log.
 A problem names the store, the object and a remedy. The report distinguishes a damaged copy, of which another store has
 an intact one, from a lost recovery point.
 
-`verify_set` checks the application's files.
-For each set it reads the newest manifest and the journal after it, and asks each store for the last byte of each object
-that they need. ``deep`` verifies every byte of every copy, and that each version's content has a place. A loss names
-the files that it affects.
+`verify_set` checks the application's files. For each set it reads the newest manifest and the journal after it, and
+asks each store for the last byte of each object that they need. ``deep`` verifies every byte of every copy, and that
+each version's content has a place. A loss names the files that it affects.
 
-The subject of each finding is the key of a stored object.
-A finding is critical if some recovery point is not restorable. One about a single store's copy is a warning.
+The subject of each finding is the key of a stored object. A finding is critical if some recovery point is not
+restorable. One about a single store's copy is a warning.
 """
 
 from __future__ import annotations
@@ -102,7 +101,7 @@ def problem_record(finding: Finding) -> dict[str, str | bool]:
 
 @dataclass(slots=True)
 class VerifiedSet:
-    """What was checked of one set of the application's files (verify_stored.py).
+    """What was checked of one set of the application's files.
 
     ``incomplete`` says why the stores lack some of its files.
     """

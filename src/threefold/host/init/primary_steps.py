@@ -4,8 +4,8 @@ Commits hang while a standby in ``synchronous_standby_names`` is absent. So that
 standbys in it keep their meaning: a value that cannot express both is never proposed. For a cluster of Patroni or
 CloudNativePG, protect/primary/manager_advice.py chooses the value.
 
-`SlotRoom` chooses max_slot_wal_keep_size for a primary whose commits go on while the stores are away.
-The slot then keeps all new WAL. Without a limit, a long outage fills the disk and stops PostgreSQL.
+`SlotRoom` chooses max_slot_wal_keep_size for a primary whose commits go on while the stores are away. The slot then
+keeps all new WAL. Without a limit, a long outage fills the disk and stops PostgreSQL.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 By default a new store is on the old one's server, at ``URL/after-DATE``. The old objects are at ``URL/NAME``, so the
 two share none, and a policy or a login that is limited to ``URL`` covers both.
 
-The new folder has the old folder's settings, and none of its secrets.
-Settings that need a secret are switched off, as in a folder of `init --from-stores`, so `threefold up` asks for it.
+The new folder has the old folder's settings, and none of its secrets. Settings that need a secret are switched off, as
+in a folder of `init --from-stores`, so `threefold up` asks for it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Says which moments the stores can recover, as `threefold list` and `threefold status` show them.
 
-`RecoveryPoints` has the snapshots and the range of the log. `periods_of` divides the past into periods that
-`recover --to TIME` accepts, and gaps with their cause.
+`RecoveryPoints` has the snapshots and the range of the log. `periods_of` divides the past into periods that `recover
+--to TIME` accepts, and gaps with their cause.
 
 A part of the log is recoverable from its oldest usable snapshot to its last moment. As in
 recover/plan/log_histories.py, it ends at the latest when the next part begins or has a snapshot. A part whose end

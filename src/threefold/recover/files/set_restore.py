@@ -8,10 +8,10 @@ deleted: the application may have started to use it since an interruption. With 
 and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
 point, but there only files with the set's names are set aside.
 
-With ``--files-later``, `LaterSets` restores some sets after the application has started.
-A set can follow the application if it is large, and goes to its original path, which was absent or empty. Any other set
-in the settings is restored first: the application may need a key at its start, and a folder with other files has to be
-compared with the whole list of files.
+With ``--files-later``, `LaterSets` restores some sets after the application has started. A set can follow the
+application if it is large, and goes to its original path, which was absent or empty. Any other set in the settings is
+restored first: the application may need a key at its start, and a folder with other files has to be compared with the
+whole list of files.
 """
 
 from __future__ import annotations
@@ -252,7 +252,7 @@ async def recover_files(
     Call this after `recover` with ``files``. It covers the ``stored`` and the configured sets. An error of one set is
     kept in its outcome, and does not stop the others.
 
-    ``outlines`` has the short catalogues of the sets that may follow the application's start (set_restore.py).
+    ``outlines`` has the short catalogues of the sets that may follow the application's start (`LaterSets`).
     ``before_later`` gets the sets that the application needs, when all of them are restored or can follow.
     """
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]

@@ -3,13 +3,13 @@
 Every way to restore a database uses this check before it fetches data: `recover`, a drill, the past copy, the standby,
 and the methods for Patroni. The check says whether indexes may be wrong here; replay/indexes.py rebuilds them.
 
-The sort order is measured in an empty cluster that exists for about a second.
-PostgreSQL itself has to answer: it may use other libraries than this process does, and has its own rules for ties.
+The sort order is measured in an empty cluster that exists for about a second. PostgreSQL itself has to answer: it may
+use other libraries than this process does, and has its own rules for ties.
 
-`RecoveryMachine` applies the check to a recovery, which may start its server or leave that to the user.
-A recovery that starts the server rebuilds indexes itself. Without a start, PostgreSQL replays the log later and opens
-immediately, so nothing can be rebuilt. Rebuilding now would be wrong too, if the folder is meant for a container with
-the old server's libraries. Such a recovery is therefore refused where the sort order differs, and the user chooses.
+`RecoveryMachine` applies the check to a recovery, which may start its server or leave that to the user. A recovery that
+starts the server rebuilds indexes itself. Without a start, PostgreSQL replays the log later and opens immediately, so
+nothing can be rebuilt. Rebuilding now would be wrong too, if the folder is meant for a container with the old server's
+libraries. Such a recovery is therefore refused where the sort order differs, and the user chooses.
 """
 
 from __future__ import annotations

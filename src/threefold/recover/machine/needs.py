@@ -1,7 +1,7 @@
 """Says what a machine needs to recover a server, with the commands that install it. Pure.
 
-The needs are PostgreSQL, locales, extensions and libraries. `check` and the recovery sheet list them.
-The names of packages are those of apt.postgresql.org, which Debian and Ubuntu also use, and of yum.postgresql.org.
+The needs are PostgreSQL, locales, extensions and libraries. `check` and the recovery sheet list them. The names of
+packages are those of apt.postgresql.org, which Debian and Ubuntu also use, and of yum.postgresql.org.
 """
 
 from __future__ import annotations

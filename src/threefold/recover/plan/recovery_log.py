@@ -538,7 +538,7 @@ async def open_partial_log(
     snapshots: Sequence[Summary],
     note: Callable[[str], None],
 ) -> OpenLog | None:
-    """Open the intact part of a damaged log (recovery_log.py).
+    """Open the intact part of a damaged log.
 
     Returns None if nothing is left of the log, or if a store does not answer.
     """

@@ -5,7 +5,7 @@ an ancestor that was left no earlier than the snapshot's stop. Of the usable sna
 target is chosen. A snapshot with damaged pages is chosen only if there is no other, because an earlier one and the log
 give intact pages. The target ``immediate`` always gets the newest snapshot. A restore point has no position yet, and
 gets the oldest one; `recover` therefore finds its position first. A single moment serves only as itself, with the
-target ``immediate`` (replay_plan.py).
+target ``immediate``.
 
 The WAL begins at the start of the segment that contains the snapshot's start, because PostgreSQL first reads that
 segment's first page. Positions are compared as LSNs of one history; times are compared only for a target time.
@@ -15,8 +15,8 @@ after the stop. So a snapshot that stopped at or before the target has no later 
 Later commits could not be undone, and PostgreSQL would not notice them. This requires that the primary's clock is never
 set back, neither manually nor by a new primary whose clock is behind. After that, use an LSN as the target.
 
-A single moment is a snapshot after which prune has left a gap in the log (vault/copy_records.py).
-A target can mean such a moment or a pinned snapshot. `gap_error` explains a target in a gap.
+A single moment is a snapshot after which prune has left a gap in the log (vault/copy_records.py). A target can mean
+such a moment or a pinned snapshot. `gap_error` explains a target in a gap.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Finds the snapshot and the part of the log for a recovery's target. Reads the stores, and writes nothing.
 
-For damaged data, `find_newest_point` finds the newest recoverable point, by reading what its recovery would read.
-This runs only after a recovery has failed. The point is given by the newest snapshot of which every chunk is readable
-on some store, and by the log from there up to the damage. An older snapshot cannot get further, because its recovery
-needs the same part of the log.
+For damaged data, `find_newest_point` finds the newest recoverable point, by reading what its recovery would read. This
+runs only after a recovery has failed. The point is given by the newest snapshot of which every chunk is readable on
+some store, and by the log from there up to the damage. An older snapshot cannot get further, because its recovery needs
+the same part of the log.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ A recovery to a time ends before the first later commit, and fails if the log ha
 commits: its last state is also its state at any later time, as long as the leader was receiving its WAL. The leader's
 last beacon says until when, also after a disaster.
 
-A restore point is found by its name.
-PostgreSQL allows a name many times and would stop at the first one, which may be months before the one that is meant.
+A restore point is found by its name. PostgreSQL allows a name many times and would stop at the first one, which may be
+months before the one that is meant.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Turns a restored snapshot and its WAL into a folder that replays to the target however it is started.
 
-The target is in no setting: the WAL ends there. The limits and the timeline are in the control file, too.
-No way of starting the server removes them there.
+The target is in no setting: the WAL ends there. The limits and the timeline are in the control file, too. No way of
+starting the server removes them there.
 
 Patroni removes the recovery settings and sometimes the signal file, and passes the limits on the command line, raised
 to those of the control file. Without a signal file, PostgreSQL follows the timeline of the minimum recovery point

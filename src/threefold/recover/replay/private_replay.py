@@ -3,10 +3,10 @@
 PostgreSQL promotes itself at the end of the WAL. So it replays where no client reaches it, and is stopped for the
 check. Without a TCP port, the check cannot mistake it for the old server at the same address.
 
-A long replay gets settings of its own, and its result is written to the disk afterwards.
-These settings are on the command line of a private server (private_replay.py), so no later start has them. Without
-fsync, a power failure can damage the folder. It is therefore reserved (folder/reservation.py) until `sync_data_folder`
-has returned, and a recovery that continues it compares every file with the snapshot again.
+A long replay gets settings of its own, and its result is written to the disk afterwards. These settings are on the
+command line of the private server, so no later start has them. Without fsync, a power failure can damage the folder. It
+is therefore reserved (folder/reservation.py) until `sync_data_folder` has returned, and a recovery that continues it
+compares every file with the snapshot again.
 
 Settings that change what PostgreSQL writes at the promotion, such as wal_level, remain the server's own.
 """

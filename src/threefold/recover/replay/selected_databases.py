@@ -6,8 +6,8 @@ makes of its files lacks PG_VERSION too. So after the replay, exactly the comple
 The result gets its own system identifier, so that no DRaaS server continues the log with it (invariant 16). Until then,
 the caller keeps the folder reserved (folder/reservation.py).
 
-`InvalidPages` lets a replay pass over the pages of placeholders, and still finds damage in the restored relations.
-Not every change has a page image: VACUUM without checksums, or any with full_page_writes = off. A record for a page of
+`InvalidPages` lets a replay pass over the pages of placeholders, and still finds damage in the restored relations. Not
+every change has a page image: VACUUM without checksums, or any with full_page_writes = off. A record for a page of
 zeros would end the replay, unless ignore_invalid_pages turns that into a warning. The setting applies to all relations,
 so the warnings are read from the server's log. PostgreSQL does not translate them (access/transam/xlogutils.c).
 """

@@ -4,8 +4,8 @@ The replay has no timeout: it is awaited while the server runs. The outcome is r
 and the history files. It is not read from PostgreSQL's log, because its language and path depend on the user's
 settings. Error messages quote the end of the log.
 
-`ReplayMeter` measures how far PostgreSQL has replayed, for the display of the progress.
-The server admits no client yet. But the title of its startup process names the segment that it is replaying.
+`ReplayMeter` measures how far PostgreSQL has replayed, for the display of the progress. The server admits no client
+yet. But the title of its startup process names the segment that it is replaying.
 """
 
 from __future__ import annotations

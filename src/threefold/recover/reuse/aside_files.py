@@ -1,11 +1,11 @@
 """Sets aside the files of a reused folder that the recovery would not bring back.
 
-A data folder can have files besides those of the snapshot and the log.
-These are changed settings files, server logs, links, unlogged tables, and whatever a person has put there. No link is
-followed, except those of the tablespaces and of pg_wal. All functions raise OSError.
+A data folder can have files besides those of the snapshot and the log. These are changed settings files, server logs,
+links, unlogged tables, and whatever a person has put there. No link is followed, except those of the tablespaces and of
+pg_wal. The functions for a data folder raise OSError.
 
-In the application's own folder, each file that differs from the chosen version is set aside.
-No file is deleted, even if the stores have it: prune deletes the versions of the history that a recovery abandons.
+In the application's own folder, each file that differs from the chosen version is set aside. No file is deleted, even
+if the stores have it: prune deletes the versions of the history that a recovery abandons.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Checks the folder that a recovery reuses: whose it is, that it is not in use, and that the log has its commits.
 
-If the log has the last commit of the stopped server, it has the earlier ones too.
-The bytes of the record are compared. Positions and timelines prove nothing: two copies may both have timeline 2.
+If the log has the last commit of the stopped server, it has the earlier ones too. The bytes of the record are compared.
+Positions and timelines prove nothing: two copies may both have timeline 2.
 """
 
 from __future__ import annotations

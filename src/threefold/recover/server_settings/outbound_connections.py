@@ -1,11 +1,10 @@
 """Decides whether a recovered server may connect to other servers: a successor may, an isolated copy may not.
 
-A copy of a database must not connect to other servers while the original still works.
-The main danger is a logical subscription: the copy's worker would take over the original's slot at the publisher, and
-the original would lose rows. So a copy starts with `WORKERS_OFF`. Its subscriptions are then disabled and detached from
-their slots before a worker can start; otherwise DROP SUBSCRIPTION on the copy would drop the original's slot. Libraries
-whose workers connect to other servers are not loaded. Foreign servers are only listed, because they are used only by
-queries.
+A copy of a database must not connect to other servers while the original still works. The main danger is a logical
+subscription: the copy's worker would take over the original's slot at the publisher, and the original would lose rows.
+So a copy starts with `WORKERS_OFF`. Its subscriptions are then disabled and detached from their slots before a worker
+can start; otherwise DROP SUBSCRIPTION on the copy would drop the original's slot. Libraries whose workers connect to
+other servers are not loaded. Foreign servers are only listed, because they are used only by queries.
 """
 
 from __future__ import annotations

@@ -10,8 +10,14 @@ from psycopg.conninfo import conninfo_to_dict
 
 from threefold.kernel.installation import InstallationKind, how_to_get, in_image, install_command, installation_kind
 from threefold.kernel.version import version
-from threefold.recover.machine import needs as packages
-from threefold.recover.machine.needs import MachineNeed, locales_in_use, module_needs
+from threefold.recover.machine.needs import (
+    ADD_REPOSITORY,
+    MachineNeed,
+    base_image,
+    locale_name,
+    locales_in_use,
+    module_needs,
+)
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
@@ -25,9 +31,7 @@ _FREE_PORT: Final = MachineNeed(
     "apt-get install -y postgresql-common && "
     "echo create_main_cluster = false >> /etc/postgresql-common/createcluster.conf",
 )
-_OTHER_VERSIONS: Final = MachineNeed(
-    f"If apt lacks that version, first add its repository: `{packages.ADD_REPOSITORY}`"
-)
+_OTHER_VERSIONS: Final = MachineNeed(f"If apt lacks that version, first add its repository: `{ADD_REPOSITORY}`")
 _KEY_FILES: Final = MachineNeed(
     'Keys that are files: in the first command below, add `--volume "$PWD/FILE:/FILE"` after `run`, and answer `/FILE`'
 )
@@ -123,8 +127,8 @@ def build_command(facts: ServerFacts) -> str:
     """Return the command that builds Threefold's image with the server's programs and locales."""
     words = ["docker", "build", "--file", "Containerfile"]
     if facts.major:
-        words += ["--build-arg", f"BASE={packages.base_image(facts.major)}"]
-    used = map(packages.locale_name, locales_in_use(facts.record))
+        words += ["--build-arg", f"BASE={base_image(facts.major)}"]
+    used = map(locale_name, locales_in_use(facts.record))
     if locales := sorted(set(used) - {"C.UTF-8", "en_US.UTF-8"}):  # the image always has these
         words += ["--build-arg", f"LOCALES={' '.join(locales)}"]
     return shlex.join([*words, "--tag", "threefold", "."])

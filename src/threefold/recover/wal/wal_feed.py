@@ -1,7 +1,7 @@
 """Keeps the fetch of a long log a little ahead of its replay, and deletes the segments that were replayed.
 
 The fetch reports what it has placed in ``pg_wal``, and waits while it is more than a window ahead. PostgreSQL asks for
-each segment before it reads it (replay/overlap.py), and waits until that segment is before the horizon (wal_feed.py).
+each segment before it reads it (replay/overlap.py), and waits until that segment is before the *horizon*.
 
 The exact end of a replay is known only when all of its log is in ``pg_wal`` (stop_point.py). The horizon is a segment
 boundary that is certain to be before that end. Everything that the search for the end reads or changes is after it:

@@ -1,8 +1,7 @@
 """Fetches the log for a recovery, prepares it for the replay, and places it in ``pg_wal``.
 
-`TargetWatch` ends the fetch when the log has passed a target time.
-The proof is a record with a later time, as in stop_point.py, which then finds the exact position. A record that this
-search misses only makes the recovery fetch more.
+`TargetWatch` ends the fetch when the log has passed a target time. The proof is a record with a later time, as in
+stop_point.py, which then finds the exact position. A record that this search misses only makes the recovery fetch more.
 """
 
 from __future__ import annotations

@@ -2,8 +2,8 @@
 
 sftp.py reads the address of an SFTP server.
 
-The short URL of a bucket leaves out the region at AWS, and the storage account at Azure.
-A service does not have the shell's variables, so `init` writes these values into the settings.
+The short URL of a bucket leaves out the region at AWS, and the storage account at Azure. A service does not have the
+shell's variables, so `init` writes these values into the settings.
 """
 
 from __future__ import annotations

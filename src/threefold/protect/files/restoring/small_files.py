@@ -156,7 +156,7 @@ def _begin(options: _Options) -> Callable[[tuple[Any, ...]], object]:
     memory = memoryview(mmap.mmap(options.memory, READ_BYTES, prot=mmap.PROT_READ))
 
     def answer(request: tuple[Any, ...]) -> object:
-        """Write the files of one request from the shared memory, and return the fields of `Outcome`, or the OSError."""
+        """Write the files of one request from the shared memory. Return the outcome's fields, or the OSError."""
         offset, length, rows = request
         read = [(ChunkPlace._make(row[:_PLACE_FIELDS]), Piece._make(row[_PLACE_FIELDS:])) for row in rows]
         writer = ContentWriter(options.writing)
