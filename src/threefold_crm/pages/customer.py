@@ -2,10 +2,16 @@
 
 A customer sees their own records and the products, which all customers may see. The id of another customer's record
 gives 404. An employee who opens the start page is redirected to the employees' start page.
+
+`next_step` gives the next step of a case as one sentence. It returns times as values, because the template shows them
+in the reader's time zone.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
@@ -20,13 +26,15 @@ from threefold_crm.model.list_query import Filter, ListQuery
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, REQUEST_KINDS, RecordType
 from threefold_crm.pages import downloads, forms
 from threefold_crm.pages.clocks import database_now
-from threefold_crm.pages.next_steps import ENDED, next_step
 from threefold_crm.pages.rendering import page_reply, redirect_reply, render, to_response
 from threefold_crm.readiness.outreach import portal
 from threefold_crm.records import attachments, deleted_customers
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold_crm.services import is_desk
+
+_IN_PROGRESS: Final = ("new", "open", "assigned", "in progress")
+ENDED: Final = ("answered", "closed", "done", "cancelled")
 
 router = APIRouter()
 router.include_router(downloads.router)
@@ -41,6 +49,48 @@ _REQUEST_LABELS: Final = {
     "change": "Change an order or a contract",
     "complaint": "A complaint",
 }
+
+
+@dataclass(frozen=True, slots=True)
+class NextStep:
+    """The sentence that tells a customer what happens next in a case.
+
+    ``text`` is followed by the time ``at``, if there is one. ``yours`` says that the customer has to act.
+    """
+
+    text: str
+    at: datetime | None = None
+    yours: bool = False
+
+
+def next_step(case: Mapping[str, Any], now: datetime) -> NextStep:
+    """The next step. A deadline is named only while it is in the future."""
+    status = case["status"]
+    if status in _IN_PROGRESS:
+        if case["first_responded_at"] is None:
+            due = case["first_response_due_at"]
+            if due is not None and due > now:
+                return NextStep("We will reply by", due)
+            return NextStep(
+                "We have received it and will reply as soon as we can."
+                if due is None
+                else "Our reply is late. We are working on it."
+            )
+        due = case["resolution_due_at"]
+        if due is not None and due > now:
+            return NextStep("We are working on it and expect to finish by", due)
+        return NextStep("We are working on it.")
+    if status == "waiting":
+        return NextStep("We are waiting for your reply.", yours=True)
+    if status in ("answered", "done"):
+        rated = case["satisfaction"] is not None
+        return NextStep(
+            "Solved. Reply if you still need help." if rated else "Did this help? Please rate it, or reply.",
+            yours=not rated,
+        )
+    if status == "cancelled":
+        return NextStep("Cancelled. Reply if you still need it.")
+    return NextStep("Closed. Reply if the problem comes back.")
 
 
 @router.get("/")

@@ -16,11 +16,11 @@ from uuid import UUID
 from threefold_crm.model.errors import Invalid, InvalidValue
 from threefold_crm.model.record_types import Field, FieldType, RecordType
 from threefold_crm.model.validation import parse_text
-from threefold_crm.pages import typing_context
-from threefold_crm.pages.visibility import Titles, readable
+from threefold_crm.pages import record_forms
+from threefold_crm.pages.formatting import Titles, readable
 
 Pairs = list[tuple[str, str]]
-_PAGE_PARAMETERS: Final = ("view", "columns", "ff", "fo", "fv", "after", "before", *typing_context.FIELDS)
+_PAGE_PARAMETERS: Final = ("view", "columns", "ff", "fo", "fv", "after", "before", *record_forms.TYPING_FIELDS)
 _NO_PERSON: Final = "none"
 # The sortable columns of long lists: 003-indexes.sql and 020-pages.sql have an index for each. Record types that are
 # not listed here are short, and every column is sortable.
@@ -120,7 +120,7 @@ def with_typed_value(kind: RecordType, pairs: Pairs, texts: Mapping[str, str]) -
             return pairs
         pairs, op = [pair for pair in pairs if pair[0] != f"{field.name}.{op}"], "eq"
     try:
-        value = parse_text(replace(field, minimum=0, maximum=10**15), text, typing_context.writing_of(texts))
+        value = parse_text(replace(field, minimum=0, maximum=10**15), text, record_forms.writing_of(texts))
     except InvalidValue as error:
         raise Invalid("invalid filter", {field.title: f"“{text[:60]}” {error}"}) from None
     name = f"{field.name}.{op}"

@@ -19,7 +19,7 @@ from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.model.errors import Invalid, InvalidValue
 from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.model.validation import parse_text
-from threefold_crm.pages import typing_context
+from threefold_crm.pages import record_forms
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import (
     error_alert,
@@ -105,7 +105,7 @@ async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
 
 def _until(texts: dict[str, str]) -> datetime | None:
     """The expected end. A form that names no time zone means UTC."""
-    text, writing = texts.get("until", ""), typing_context.writing_of(texts)
+    text, writing = texts.get("until", ""), record_forms.writing_of(texts)
     if writing.now is None:
         with suppress(BadInput):
             return read_moment(text, default_zone=UTC)

@@ -1,28 +1,51 @@
-"""Converts records to the texts of form fields, and submitted texts back to values.
+"""Converts records to the texts of form fields, and submitted texts back to values. Pure.
 
 An edit form carries the original texts of its fields (`was`). Only the fields that the user changed are updated. If
 another user has changed the record in the meantime, the page shows both versions of each conflicting field.
- Pure.
+
+A form says when and where its texts were typed, so that "tomorrow" means the day after the user typed it. typed.js adds
+the fields `typed_zone` and `typed_at` to every form with a date. They travel with the form, also through the outbox and
+through a deferred request.
 """
 
 from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from datetime import UTC, datetime
 from typing import Any, Final
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
+from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.record_types import CASES, Field, FieldType, RecordType
-from threefold_crm.model.validation import parse_text
+from threefold_crm.model.validation import Writing, parse_text
 from threefold_crm.model.written_numbers import read_amount
 from threefold_crm.pages.formatting import amount, instant
-from threefold_crm.pages.typing_context import writing_of
+
+TYPING_FIELDS: Final = ("typed_zone", "typed_at")
+
 
 Texts = dict[str, str]
 _MAX_WAS: Final = 100_000  # characters of `was`; the CRM's own forms stay below this
 # Fields of a case that have their own controls on its page, because other fields change with them.
 _OWN_CONTROLS: Final = frozenset({"status", "assignee_id", "team_id", "watchers", "satisfaction"})
 _NOT_IN_NEW_FORM: Final = frozenset({"status", "watchers", "satisfaction"})
+
+
+def writing_of(texts: Mapping[str, str], *, past: bool = False) -> Writing:
+    """Read from a form when and in which time zone it was typed, so that its dates can be interpreted.
+
+    Without a valid zone and time, only dates with a year and times with a zone can be read.
+    """
+    try:
+        name = texts.get("typed_zone", "")
+        at = read_moment(texts.get("typed_at", "")[:40])
+        now: datetime | None = at.astimezone(UTC if name == "UTC" else ZoneInfo(name[:64]))
+    except (BadInput, ZoneInfoNotFoundError, ValueError, OSError, OverflowError):
+        now = None
+    return Writing(now=now if now and 2000 <= now.year <= 3000 else None, past=past)
 
 
 def editable(kind: RecordType, *, new: bool = False) -> list[Field]:

@@ -19,7 +19,7 @@ from threefold_crm.mail_in.filing import Filed, Outcome
 from threefold_crm.mail_out import copies
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.pages import conversation
+from threefold_crm.pages.employee import record
 from threefold_crm.records import attachments
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -178,7 +178,7 @@ async def test_the_html_is_shown_until_the_text_is_edited(desk: Crm) -> None:
     issue = await desk.get("queries", filed.record_id)
     async with desk.database.read() as connection:
         for body, as_html in ((issue["body"], True), ("My PIN is removed.", False)):
-            first = await conversation.first_message(connection, SYSTEM, issue | {"body": body})
+            first = await record.first_message(connection, SYSTEM, issue | {"body": body})
             assert first["as_html"] is as_html
         assert await stored.source_of(connection, first["mail"]["mail_id"]) == raw
 

@@ -13,8 +13,8 @@ from threefold_crm.model.record_types import QUERY_STATES, REQUEST_STATES
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.model.written_numbers import read_amount
 from threefold_crm.pages import formatting
+from threefold_crm.pages.customer import next_step
 from threefold_crm.pages.navigation import menu_of
-from threefold_crm.pages.next_steps import next_step
 from threefold_crm.pages.rendering import ENVIRONMENT
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)

@@ -1,4 +1,4 @@
-"""User management: employees and customers with access, their roles and their devices."""
+"""User management: employees and customers with access, their roles, their devices and their teams."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.kernel.output.words import sentence
 from threefold_crm.cases import admin_queries
 from threefold_crm.model.errors import Conflict, Invalid, Stale
+from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.pages import listing
 from threefold_crm.pages.rendering import render
@@ -116,3 +117,15 @@ async def change(request: Request, ctx: CurrentContext, record: str) -> Response
     except (Invalid, Conflict, Stale) as error:
         return await _person(request, ctx, id_, error=error, texts=texts)
     return with_message(await _person(request, ctx, id_), "Saved.")
+
+
+@router.get("/admin/teams")
+async def teams(request: Request, ctx: CurrentContext) -> Response:
+    require_administrator(ctx.actor)
+    async with ctx.read() as connection:
+        found = await records.page(connection, ctx.actor, RECORD_TYPES["teams"], ListQuery(sort="name", limit=200))
+        staff = await related.staff(connection)
+    members = {row["id"]: [one for one in staff if one["team_id"] == row["id"]] for row in found.rows}
+    without_team = [one for one in staff if one["team_id"] not in members]
+    context = {"teams": found.rows, "members": members, "nowhere": without_team}
+    return render(request, "admin/teams.html", context)

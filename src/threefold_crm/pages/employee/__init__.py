@@ -14,7 +14,6 @@ from threefold_crm.pages.employee import (
     importing,
     incoming_mail,
     lists,
-    notes,
     notifications,
     numbers,
     outgoing_mail,
@@ -23,6 +22,7 @@ from threefold_crm.pages.employee import (
     record,
     recycle,
     saved_replies,
+    tags_and_tasks,
 )
 
 router = APIRouter(include_in_schema=False)
@@ -43,7 +43,7 @@ for part in (
     lists,
     editing,
     answering,
-    notes,
+    tags_and_tasks,
     history,
     record,
 ):

@@ -2,24 +2,31 @@
 
 Two users may have the same form open. The second one to save sees the changes of the first next to their own and
 chooses for each field, so that no change is overwritten by accident and no typed text is lost.
+
+Before a form is sent, `reading` tells it how a typed date, time or number is read (typed.js).
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from datetime import datetime
+from typing import Any, Final
 from uuid import UUID
 
-from fastapi import Request, Response
+from fastapi import APIRouter, Request, Response
+from fastapi.responses import JSONResponse
 
+from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid, Stale
-from threefold_crm.model.record_types import RECORD_TYPES, RecordType
-from threefold_crm.pages import record_forms, typing_context
+from threefold_crm.model.errors import Conflict, Invalid, InvalidValue, Stale
+from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType, RecordType
+from threefold_crm.model.validation import Writing, parse_text
+from threefold_crm.pages import record_forms
 from threefold_crm.pages.employee import delete_question
-from threefold_crm.pages.employee.readings import router
 from threefold_crm.pages.employee.record import record_response
+from threefold_crm.pages.formatting import instant
+from threefold_crm.pages.record_forms import writing_of
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import (
     choices,
@@ -35,6 +42,37 @@ from threefold_crm.records import related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold_crm.services import services_of
+
+router = APIRouter(include_in_schema=False)
+_TYPES: Final = (FieldType.TIME, FieldType.DATE, FieldType.CENTS, FieldType.INTEGER)
+
+
+@router.get("/typed/{name}")
+async def reading(request: Request, ctx: CurrentContext, name: str, text: str = "", past: str = "") -> Response:
+    """Answers with ``value`` (for programs) and ``shown`` (for people), or with ``error``."""
+    require_staff(ctx.actor)
+    if name not in _TYPES:
+        raise NotFound("page not found")
+    field = Field("value", FieldType(name), required=True, maximum=10**15)
+    try:
+        answer = _read(field, text, writing_of(request.query_params, past=past == "true"))
+    except InvalidValue as error:
+        answer = {"error": sentence(str(error))}
+    return JSONResponse(answer, headers={"Cache-Control": "no-store"})
+
+
+def _read(field: Field, text: str, writing: Writing) -> dict[str, str]:
+    value = parse_text(field, text, writing)
+    if field.type is FieldType.CENTS:
+        return {"value": str(value), "shown": f"{value // 100:,}.{value % 100:02d}"}
+    if field.type is FieldType.INTEGER:
+        return {"value": str(value), "shown": f"{value:,}"}
+    later = ", next year" if writing.now and value.year == writing.now.year + 1 else ""
+    if not isinstance(value, datetime):
+        return {"value": str(value), "shown": f"{value:%A, %-d %B %Y}{later}"}
+    local = value.astimezone(writing.now.tzinfo) if writing.now else value
+    gone = ", in the past" if writing.now and value < writing.now.replace(second=0) and not writing.past else ""
+    return {"value": instant(value), "shown": f"{local:%A, %-d %B %Y, %H:%M} ({local.tzinfo}){gone or later}"}
 
 
 @router.get("/records/{kind}/new")
@@ -173,7 +211,7 @@ async def _show_conflict(
     mine = {each.name for each in record_forms.changed(fields, typed, was)}
     theirs = {each.name for each in record_forms.changed(fields, now, was)}
     texts = {name: typed[name] if name in mine else text for name, text in now.items()}
-    texts |= {name: typed[name] for name in typing_context.FIELDS if name in typed}
+    texts |= {name: typed[name] for name in record_forms.TYPING_FIELDS if name in typed}
     conflict = {
         "who": titles.get(row["updated_by"], "Another user"),
         "at": row["updated_at"],

@@ -1,4 +1,8 @@
-"""The import: choose a file, see its columns and the result of a check, import it, and undo it from the history."""
+"""The import: choose a file, see its columns and the result of a check, import it, and undo it from the history.
+
+The page of an import also asks for the meanings of values, and shows the finished records. The select
+``mean.<column>.<value>`` has the position of the column, and that of the value in the column's counts.
+"""
 
 from __future__ import annotations
 
@@ -12,18 +16,30 @@ from fastapi import APIRouter, Request, Response
 from starlette.datastructures import UploadFile
 
 from threefold.kernel.errors import ThreefoldError
-from threefold_crm.exchange import csv_reading, file_kinds, file_reading, import_kinds, import_rules, imports
+from threefold_crm.datalog import history
+from threefold_crm.exchange import (
+    csv_reading,
+    file_kinds,
+    file_reading,
+    import_choices,
+    import_kinds,
+    import_rules,
+    imports,
+    value_counts,
+    value_questions,
+)
 from threefold_crm.exchange.import_choices import Choices
 from threefold_crm.exchange.import_plan import UNKNOWN_CURRENCY
 from threefold_crm.exchange.ticket_plan import INCOMPLETE
+from threefold_crm.exchange.value_counts import NOTHING
+from threefold_crm.exchange.value_questions import ValueColumn
 from threefold_crm.model import opt_outs, permissions
 from threefold_crm.model.errors import Conflict, Invalid
-from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.pages.employee import import_values_form
+from threefold_crm.model.record_types import RECORD_TYPES, FieldType, RecordType
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields
 from threefold_crm.records import related
-from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
+from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold_crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
@@ -39,6 +55,15 @@ _DUPLICATE_OPTIONS: Final = {
     "refuse": ("Report an error", "The row comes back in the file of bad rows."),
     "create": ("Create a duplicate", "Duplicates can be found and merged later."),
 }
+
+_NAMED_VALUES: Final = {
+    value_counts.EMPTY: "An empty cell",
+    value_counts.DATE: "Any date",
+    value_counts.OTHER: "Any other value",
+}
+_VERDICTS: Final = {"create": "New", "update": "Updated", "skip": "Exists; gets only the opt-out"}
+# These fields are shown also if they are empty, so that a missing value is seen.
+_ALWAYS_SHOWN: Final = ("email", "phone", "account_id", "contact_id", "close_on")
 
 
 @router.get("/import")
@@ -135,7 +160,7 @@ async def _import_page(
         row = await imports.get(connection, ctx.actor, id_)
         is_open = row["status"] not in ("done", "cancelled") and not row["phase"]
         sample = await imports.preview(connection, ctx.actor, id_) if is_open else []
-        shown = await import_values_form.context(connection, row, sent or {}) if is_open else {}
+        shown = await _values_context(connection, row, sent or {}) if is_open else {}
         kept = (row["undo"] or {}).get("kept_records", [])[:_MAX_LISTED]
         reachable = (row["undo"] or {}).get("removed_opt_outs", [])[:_MAX_LISTED]
         ids = {UUID(each["id"]) for each in (*kept, *reachable)}
@@ -217,7 +242,7 @@ async def _act(request: Request, ctx: RequestContext, record: str, action: str) 
 
     async def work(tx: Tx) -> Reply:
         before = await imports.get(tx.connection, tx.actor, id_)
-        meanings = await import_values_form.meanings(tx.connection, before, texts)
+        meanings = await _chosen_meanings(tx.connection, before, texts)
         row = await imports.announce(tx, id_, action, _choices(before, texts, meanings))
         needs_preview = action == "run" and (row["kind"] != before["kind"] or import_kinds.open_faults(row))
         begun.append("check" if needs_preview else action)
@@ -259,3 +284,59 @@ async def cancel(request: Request, ctx: CurrentContext, record: str) -> Response
         return redirect_reply("/import", "Import cancelled. The file was deleted.")
 
     return to_response(await ctx.write(work))
+
+
+async def _values_context(connection: Connection, row: Row, sent: Mapping[str, str]) -> dict[str, Any]:
+    """Return the template's values for an import that is not finished. ``sent``: a form that was refused."""
+    columns = [] if import_kinds.is_refused_kind(row) else await _value_columns(connection, row)
+    kind = RECORD_TYPES[row["kind"]]
+    return {
+        "asked_columns": [each for each in columns if each.is_asked],
+        "other_columns": [each for each in columns if not each.is_asked],
+        "has_open_values": bool(import_kinds.open_values(row)),
+        "meaning_labels": value_questions.MEANINGS,
+        "named_values": _NAMED_VALUES,
+        "sent": sent,
+        "records": [_finished(kind, each) for each in await imports.finished_records(connection, row["id"])],
+    }
+
+
+async def _value_columns(connection: Connection, row: Row) -> list[ValueColumn]:
+    survey = await import_choices.with_remembered(connection, await import_choices.survey_of(connection, row))
+    return await asyncio.to_thread(value_questions.value_columns, survey)
+
+
+def _finished(kind: RecordType, record: Row) -> dict[str, Any]:
+    """Prepare a record for the macros of values.html. A linked record has only its name, because it may not exist."""
+    names = {field.name for field in kind.fields if field.type is FieldType.ID}
+    values = history.python_values(kind, {name: each for name, each in record["values"].items() if name not in names})
+    values = record["values"] | values
+    hidden = (kind.title, *opt_outs.SOURCE_FIELDS.values())
+    fields = [
+        field
+        for field in (*kind.fields, kind.field("created_at"))
+        if field
+        and field.name in values
+        and field.name not in hidden
+        and (values[field.name] or field.name in _ALWAYS_SHOWN or field.type is FieldType.CENTS)
+    ]
+    return {"row": record["row"], "verdict": _VERDICTS[record["verdict"]], "record": values, "fields": fields}
+
+
+async def _chosen_meanings(connection: Connection, row: Row, texts: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    """Return the meanings that a form gives, by the label of the column and the value."""
+    if texts.get("kind", row["kind"]) != row["kind"] or not any(name.startswith("mean.") for name in texts):
+        return {}
+    found = {}
+    for column in await _value_columns(connection, row):
+        chosen = {
+            each.value: meaning
+            for place, each in enumerate(column.values)
+            if (meaning := texts.get(f"mean.{column.at}.{place}"))
+        }
+        old = row["columns"][column.at]["field"]
+        new = texts.get(f"map.{column.at}", old)
+        says_something = bool(set(chosen.values()) - {NOTHING})
+        if new == old or (new in import_rules.OPT_OUTS and not old and says_something):
+            found[column.column] = chosen
+    return found

@@ -1,13 +1,16 @@
-"""List pages of all record types: search, filters, sorting, paging and bulk changes."""
+"""List pages of all record types: search, filters, sorting, paging, saved views and bulk changes.
+
+A saved view is the filters, sort order and columns of a list under a name, private or shared.
+"""
 
 from __future__ import annotations
 
 import json
 from typing import Any, Final
-from urllib.parse import parse_qsl
+from urllib.parse import parse_qsl, urlsplit
 from uuid import UUID
 
-from fastapi import Request, Response
+from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural, sentence
@@ -18,8 +21,7 @@ from threefold_crm.notifications import unread
 from threefold_crm.pages import listing, record_forms
 from threefold_crm.pages.employee import delete_question
 from threefold_crm.pages.employee.tags_and_tasks import get_or_create_tag
-from threefold_crm.pages.employee.views import router
-from threefold_crm.pages.rendering import render, to_response
+from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import (
     choices,
     error_alert,
@@ -35,7 +37,43 @@ from threefold_crm.records import batches, callers, related, views
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
+router = APIRouter(include_in_schema=False)
+
 _MAX_REASONS: Final = 10
+
+
+@router.post("/views/{kind}")
+async def save_view(request: Request, ctx: CurrentContext, kind: str) -> Response:
+    """Save a view. ``asked``: the URL of the list, whose query string is saved."""
+    of = kind_of(kind)
+    require_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.VIEW)
+    form = await form_of(request)
+    texts = text_fields(form)
+    pairs = listing.pairs_of(parse_qsl(urlsplit(texts.get("asked", "")).query, keep_blank_values=True))
+    columns = [str(name) for name in form.getlist("column")]
+    asked = urlsplit(listing.address("/", pairs)).query
+
+    async def work(tx: Tx) -> Reply:
+        row = await views.save(tx, of, texts.get("name", ""), asked, columns, shared=texts.get("shared") == "true")
+        to = listing.address(f"/records/{of.name}", [*pairs, ("view", str(row["id"]))])
+        return redirect_reply(to, f"“{row['name']}” saved.")
+
+    return to_response(await ctx.write(work))
+
+
+@router.post("/views/{kind}/{view}/remove")
+async def remove_view(request: Request, ctx: CurrentContext, kind: str, view: str) -> Response:
+    of, id_ = kind_of(kind), id_of(view)
+    require_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.VIEW)
+    await request.body()
+
+    async def work(tx: Tx) -> Reply:
+        await views.remove(tx, id_)
+        return redirect_reply(f"/records/{of.name}", "View removed.")
+
+    return to_response(await ctx.write(work))
 
 
 @router.get("/records/{kind}")

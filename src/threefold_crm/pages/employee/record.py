@@ -2,6 +2,8 @@
 
 The parts of the page are template blocks that htmx requests one by one (rendering.py). For each request, only the data
 of that part is read.
+
+Employees see the messages of the conversation with their files, and with the state of their e-mail.
 """
 
 from __future__ import annotations
@@ -15,16 +17,17 @@ from fastapi import APIRouter, Request, Response
 from threefold_crm.cases import cases, saved_replies
 from threefold_crm.clocks import case_states, policies
 from threefold_crm.exchange import imports
+from threefold_crm.mail_in import stored
 from threefold_crm.model import permissions
+from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, CHANNELS, LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
 from threefold_crm.notifications import unread
-from threefold_crm.pages import conversation
 from threefold_crm.pages.clocks import clock_view, database_now
 from threefold_crm.pages.employee import history
+from threefold_crm.pages.formatting import shown_fields
 from threefold_crm.pages.query_parameters import OptionalNumber
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, kind_of, require_staff
-from threefold_crm.pages.visibility import shown_fields
 from threefold_crm.records import attachments, deleted_customers, related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, RequestContext, Row
@@ -45,6 +48,35 @@ _PART_DATA: Final[Mapping[str, frozenset[str]]] = {
     "record-timeline": frozenset({"timeline"}),
 }
 _ALL_DATA: Final = frozenset[str]().union(*_PART_DATA.values())
+
+
+async def messages_with_details(connection: Connection, actor: Actor, messages: list[Row]) -> list[Row]:
+    """Add to each message its ``files``, the e-mails that were ``sent`` for it, and the ``mail`` it came from.
+
+    ``as_html``: the mail has HTML, and the text of the message was not edited since.
+    """
+    if not messages:
+        return []
+    ids = [message["id"] for message in messages]
+    files = await attachments.of_messages(connection, actor, ids)
+    sent = await cases.mail_sent_for(connection, ids)
+    received = await stored.details_of(connection, ids)
+    return [
+        message
+        | {"files": files.get(id_, []), "sent": sent.get(id_, []), "mail": received.get(id_)}
+        | {"as_html": id_ in received and received[id_]["html_digest"] == stored.digest_of(message["body"])}
+        for id_, message in zip(ids, messages, strict=True)
+    ]
+
+
+async def first_message(connection: Connection, actor: Actor, case: Row) -> Row | None:
+    """The text and the files with which a case was opened, as a message. None if it has neither."""
+    message = {name: case[name] for name in ("id", "body", "created_at", "contact_id")}
+    author = (await related.titles(connection, {"users": {case["created_by"]}})).get(case["created_by"])
+    (first,) = await messages_with_details(connection, actor, [message | {"author": author, "direction": "in"}])
+    if not (first["body"] or first["files"] or first["mail"]):
+        return None
+    return first | {"internal": False, "channel": "mail" if first["mail"] else ""}
 
 
 @router.get("/records/{kind}/{record}")
@@ -162,10 +194,10 @@ async def _talk(connection: Connection, ctx: RequestContext, kind: RecordType, r
     context: dict[str, Any] = {"talk": None, "channels": CHANNELS}
     if kind.name in CASES:
         context["reading"] = await unread.reading(connection, ctx.actor, row["id"])
-        context["first_message"] = await conversation.first_message(connection, ctx.actor, row)
+        context["first_message"] = await first_message(connection, ctx.actor, row)
     if kind.name in _MAX_MESSAGES:
         messages = await related.conversation(connection, kind, row["id"], _MAX_MESSAGES[kind.name])
-        context["talk"] = await conversation.with_details(connection, ctx.actor, messages)
+        context["talk"] = await messages_with_details(connection, ctx.actor, messages)
     return context
 
 

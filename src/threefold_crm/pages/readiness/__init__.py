@@ -7,7 +7,7 @@ from typing import Final
 
 from fastapi import APIRouter, Depends, Request
 
-from threefold_crm.pages.readiness import damage, incidents, outreach, outreach_opt_out, plan, seats
+from threefold_crm.pages.readiness import damage_forms, incidents, outreach, outreach_opt_out, plan_parts, seats
 from threefold_crm.readiness.plan.seats import refuse_seat
 from threefold_crm.request_context import CurrentContext
 
@@ -23,7 +23,7 @@ async def _limit_seats(request: Request, ctx: CurrentContext) -> None:
 
 router = APIRouter(include_in_schema=False)
 router.include_router(outreach_opt_out.router)
-for part in (plan, seats, outreach, damage, incidents):
+for part in (plan_parts, seats, outreach, damage_forms, incidents):
     router.include_router(part.router, dependencies=[Depends(_limit_seats)])
 
 __all__ = ["router"]

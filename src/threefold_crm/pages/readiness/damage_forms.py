@@ -1,36 +1,134 @@
-"""The forms of a damage estimate: its assumptions, and the costs that are entered by hand.
+"""What an outage costs: the page of the plan and the tab of an incident, with their forms and their CSV files.
 
-Each form exists for the plan and for an incident. Administrators change the plan's, and all staff an incident's.
+The forms take the assumptions of an estimate, and the costs that are entered by hand. Each form exists for the plan and
+for an incident. Administrators change the plan's, and all staff an incident's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import csv
+import io
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Annotated, Any, Final
 from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
+from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
-from threefold_crm.model.errors import Invalid, Stale
+from threefold_crm.exchange import import_cells
+from threefold_crm.exchange.exports import BOM
+from threefold_crm.model import permissions
+from threefold_crm.model.errors import Conflict, Invalid, InvalidValue, Stale
 from threefold_crm.pages import forms
+from threefold_crm.pages.forms import id_in_path
+from threefold_crm.pages.query_parameters import Flag, one_of
 from threefold_crm.pages.readiness import damage_typed
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import error_alert, require_administrator, require_staff, version_of
-from threefold_crm.readiness.damage import entered, situation
+from threefold_crm.readiness.damage import amounts, entered, estimates, model, situation
 from threefold_crm.readiness.damage.amounts import HOUR_S
 from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, ORDER_TIMES, text_of
-from threefold_crm.readiness.damage.model import LOSSES
+from threefold_crm.readiness.damage.estimates import PRODUCT_ROWS, SOURCES, Damage
+from threefold_crm.readiness.damage.model import LOSSES, Estimate, Share
 from threefold_crm.readiness.damage.situation import Situation
-from threefold_crm.readiness.incidents import opening
+from threefold_crm.readiness.incidents import opening, timeline
+from threefold_crm.readiness.outreach import audience
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
+
+_Cells = Sequence[str | int | None]
+_UNNAMED: Final = {"customer": {model.NONE: "No customer", model.REST: "All other customers"}, "product": PRODUCT_ROWS}
+_KINDS: Final = {"customer": ("accounts", "contacts"), "product": ("products",)}
 
 router = APIRouter(include_in_schema=False)
 PLAN: Final = "/plan/damage"
 INCIDENT: Final = "/incidents/{incident}/damage"
 USUAL_OUTAGE_S: Final = 8 * HOUR_S
+
+_ROWS: Final = 10  # customers, and products, until the reader asks for more
+_NO_DATA: Final = ("there is no estimate", "enter assumptions or costs, or add deals and issues to the CRM")
+
+
+@dataclass(frozen=True, slots=True)
+class NamedShare:
+    """A row of a damage table: the share of a customer or a product, with its name.
+
+    ``href`` is the record's page. It is empty for a row that stands for no record or for many.
+    """
+
+    name: str
+    href: str
+    share: Share
+
+
+@dataclass(frozen=True, slots=True)
+class Comparison:
+    """The estimated and the actual cost of an item. None: there is no such figure."""
+
+    label: str
+    currency: str
+    estimated: int | None
+    actual: int | None
+
+
+async def named_shares(connection: Connection, estimate: Estimate, by: str, limit: int) -> list[NamedShare]:
+    """Return the largest shares of an estimate, with the names of their customers or products.
+
+    ``by`` is "customer" or "product". The names are today's, so an erased person has none.
+    """
+    shares = model.largest(estimate.customers if by == "customer" else estimate.products, limit)
+    names = {key: (name, "") for key, name in _UNNAMED[by].items()}
+    for kind in _KINDS[by]:
+        titles = await related.titles(connection, {kind: estimates.ids_of(shares)})
+        names |= {str(id_): (title, f"/records/{kind}/{id_}") for id_, title in titles.items()}
+    return [NamedShare(*names.get(share.key, (f"Deleted {by}", "")), share) for share in shares]
+
+
+def comparisons(damage: Damage) -> list[Comparison]:
+    rows = []
+    for item, label in LOSSES.items():
+        estimated, actual = damage.estimate.sums(item) if damage.estimate else {}, damage.actual(item)
+        rows += [Comparison(label, each, estimated.get(each), actual.get(each)) for each in {**estimated, **actual}]
+    return sorted(rows, key=lambda row: row.currency)
+
+
+def shares_csv(by: str, rows: Sequence[NamedShare]) -> bytes:
+    head = (by, "id", "currency", "lost_orders_cents", "credits_cents", "other_cents", "loss_cents", "delayed_cents")
+    return _csv([head, *map(_share_cells, rows)])
+
+
+def items_csv(damage: Damage, estimate: Estimate) -> bytes:
+    """The lines with their formulas, the actual costs and the assumptions."""
+    rows: list[_Cells] = [("part", "item", "detail", "currency", "cents")]
+    for line in estimate.lines:
+        part = "loss" if line.item in LOSSES else "not a loss"
+        rows.append((part, line.label, line.formula, line.currency, line.cents))
+    if estimate.undated_deals:
+        rows.append(("left out", "Won deals", estimate.undated_note, None, None))
+    actual = [cost for cost in damage.situation.costs if cost["actual"]]
+    rows += [("actual", LOSSES[cost["item"]], cost["label"], cost["currency"], cost["cents"]) for cost in actual]
+    rows += [
+        ("assumption", each.label, f"{each.text} ({SOURCES[each.source].lower()})", None, None)
+        for each in estimate.assumptions
+    ]
+    return _csv(rows)
+
+
+def _share_cells(row: NamedShare) -> _Cells:
+    share = row.share
+    figures = (share.lost_orders, share.credits, share.other, share.loss, share.delayed)
+    return (row.name, share.key if row.href else "", share.currency, *figures)
+
+
+def _csv(rows: Sequence[_Cells]) -> bytes:
+    """Amounts are in cents, because spreadsheets disagree about the decimal separator."""
+    text = io.StringIO(newline="")
+    csv.writer(text).writerows(
+        [import_cells.escape(cell) if isinstance(cell, str) else cell for cell in row] for row in rows
+    )
+    return BOM + text.getvalue().encode()
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,3 +280,96 @@ def _form(request: Request, name: str, context: Mapping[str, Any], error: Except
     }
     template, block = f"readiness/damage_{name}.html", f"{name}_form" if error else ""
     return render(request, template, {**context, **problems}, status=422 if error else 200, block=block)
+
+
+@router.get(PLAN)
+@router.get(INCIDENT)
+async def damage_page(request: Request, ctx: CurrentContext, outage: str = "", more: Flag = False) -> Response:
+    """Show the estimated damage of an incident, or of an outage that the plan assumes.
+
+    For the plan, ``outage`` is the length of the outage as it was typed.
+    """
+    subject = Subject.of(request, ctx)
+    async with ctx.read() as connection:
+        context = await subject.context(connection, ctx)
+        context |= {"outage": outage or amounts.duration(USUAL_OUTAGE_S), "outage_error": "", "damage": None}
+        try:
+            damage = await _damage(connection, subject, outage)
+        except Invalid as error:
+            context["outage_error"] = sentence(error.fields["outage"])
+        else:
+            context |= await _figures(connection, damage, model.MAX_NAMED if more else _ROWS)
+    return render(request, "readiness/damage.html", context | {"more": more})
+
+
+@router.get(PLAN + "/export.csv")
+@router.get(INCIDENT + "/export.csv")
+async def damage_file(
+    request: Request,
+    ctx: CurrentContext,
+    outage: str = "",
+    by: Annotated[str, one_of(("item", "customer", "product"), "item")] = "item",
+) -> Response:
+    subject = Subject.of(request, ctx)
+    permissions.check(ctx.actor, permissions.Permission.EXPORT, "deals")
+    async with ctx.read() as connection:
+        damage = await _damage(connection, subject, outage)
+        if damage.estimate is None:
+            raise NotFound(_NO_DATA[0], hint=_NO_DATA[1])
+        if by == "item":
+            body = items_csv(damage, damage.estimate)
+        else:
+            rows = await named_shares(connection, damage.estimate, by, model.MAX_NAMED)
+            body = shares_csv(by, rows)
+    ctx.audit_action("exported", damage=f"by {by}", incident=str(subject.incident or "plan"))
+    of = f"{damage.situation.times.start:%Y-%m-%d}" if subject.incident else "plan"
+    headers = {"Content-Disposition": f'attachment; filename="damage-{of}-by-{by}.csv"', "Cache-Control": "no-store"}
+    return Response(body, media_type="text/csv; charset=utf-8", headers=headers)
+
+
+@router.post(INCIDENT + "/compute")
+async def compute_again(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    subject, incident_id = Subject.of(request, ctx, changes=True), id_in_path(incident)
+    await request.body()
+
+    async def work(tx: Tx) -> Reply:
+        estimate = await estimates.store(tx, incident_id)
+        if estimate is None:
+            raise Conflict(_NO_DATA[0], hint=_NO_DATA[1])
+        text = f"Damage computed again: {amounts.about_all(estimate.loss)}."
+        await timeline.add_entry(tx, incident_id, "note", text)
+        return redirect_reply(subject.path, text)
+
+    return to_response(await ctx.write(work))
+
+
+async def _damage(connection: Connection, subject: Subject, outage: str) -> Damage:
+    """Estimate the damage of the incident, or for the plan that of an outage of the typed length.
+
+    Raises Invalid if that length is invalid.
+    """
+    if subject.incident:
+        return await estimates.for_incident(connection, subject.incident)
+    try:
+        seconds = damage_typed.outage_seconds(outage) if outage.strip() else USUAL_OUTAGE_S
+    except InvalidValue as error:
+        raise Invalid("invalid length of the outage", {"outage": str(error)}) from None
+    return await estimates.for_plan(connection, seconds)
+
+
+async def _figures(connection: Connection, damage: Damage, rows: int) -> dict[str, Any]:
+    estimate = damage.estimate
+    tables = {
+        by: await named_shares(connection, estimate, by, rows) if estimate else [] for by in ("customer", "product")
+    }
+    return {
+        "damage": damage,
+        "tables": tables,
+        "comparisons": comparisons(damage),
+        "titles": await cost_titles(connection, damage.situation),
+        "affected": await audience.describe_scope(connection, damage.situation.scope),
+        "amounts": amounts,
+        "model": model,
+        "exact": estimates.exact,
+        "sources": estimates.SOURCES,
+    }

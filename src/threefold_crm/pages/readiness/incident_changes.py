@@ -1,22 +1,92 @@
-"""The changes on the page of an incident. After each one the live parts of the page reload."""
+"""The changes on the page of an incident, and their forms. After each change the live parts of the page reload.
+
+All fields of a form are checked before an error is raised.
+"""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import Any, Final
 from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold_crm.pages import forms
-from threefold_crm.pages.readiness import incident_forms
+from threefold_crm.model.errors import Invalid
+from threefold_crm.model.record_types import Field, FieldType
+from threefold_crm.model.validation import parse_text
+from threefold_crm.pages import forms, record_forms
+from threefold_crm.pages.record_forms import writing_of
 from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import id_of, require_staff, with_message
 from threefold_crm.readiness.incidents import opening, steps, timeline
+from threefold_crm.readiness.incidents.entries import MAX_TEXT
+from threefold_crm.readiness.plan.parts import SCENARIOS
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx
 from threefold_crm.services import desk_of, is_desk
 
+_SCENARIO: Final = Field("scenario", FieldType.CHOICE, required=True, choices=tuple(SCENARIOS))
+_SUMMARY: Final = Field("summary", FieldType.LONG, maximum=MAX_TEXT, default="")
+_STEP_TEXT: Final = Field("text", required=True, maximum=1000)
+_IN_THE_PAST: Final = ("began_at", "restored_at")  # "Friday" means the latest Friday
+
+OWNER: Final = (Field("owner", default=""),)
+NEXT_UPDATE: Final = (Field("next_update_at", FieldType.TIME),)
+NEW: Final = (
+    _SCENARIO,
+    Field("title", default=""),
+    _SUMMARY,
+    Field("began_at", FieldType.TIME),
+    Field("exercise", FieldType.BOOLEAN),
+)
+FACTS: Final = (
+    _SCENARIO,
+    Field("title", required=True),
+    _SUMMARY,
+    Field("began_at", FieldType.TIME, required=True),
+    Field("restored_at", FieldType.TIME),
+)
+ENTRY: Final = (
+    Field("kind", FieldType.CHOICE, required=True, choices=("note", "decision")),
+    Field("text", FieldType.LONG, required=True, maximum=MAX_TEXT),
+)
+STEP: Final = (_STEP_TEXT, *OWNER)
+ACTION: Final = (_STEP_TEXT, Field("owner", required=True), Field("due_on", FieldType.DATE, required=True))
+RESOLUTION: Final = (Field("note", FieldType.LONG, maximum=2000, default=""), Field("anyway", FieldType.BOOLEAN))
+FINDINGS: Final = tuple(Field(name, FieldType.LONG, maximum=MAX_TEXT, default="") for name in ("causes", "went_well"))
+
 router = APIRouter(include_in_schema=False)
+
+
+def values_of(fields: Iterable[Field], texts: Mapping[str, str]) -> dict[str, Any]:
+    """Read the values of the fields from an incident's form. Raises Invalid with one message per invalid field."""
+    values: dict[str, Any] = {}
+    wrong: dict[str, str] = {}
+    for field in fields:
+        text = texts.get(field.name, "").strip()
+        try:
+            if text and field.name in _IN_THE_PAST:
+                values[field.name] = parse_text(field, text, writing_of(texts, past=True))
+            else:
+                values[field.name] = record_forms.value_of(field, {**texts, field.name: text})
+        except ValueError as error:
+            wrong[field.name] = str(error)
+    if wrong:
+        raise Invalid("; ".join(f"{name}: {text}" for name, text in wrong.items()), wrong, hint="correct it")
+    return values
+
+
+def changes_of(fields: Iterable[Field], texts: Mapping[str, str]) -> dict[str, Any]:
+    """The fields that the user changed, so that a colleague's change of another field stays. Raises Invalid."""
+    sent = [field for field in fields if field.name in texts]
+    changed = record_forms.changed(sent, texts, record_forms.unpacked(texts["was"])) if "was" in texts else sent
+    return values_of(changed, texts)
+
+
+def form_of(fields: Iterable[Field], incident: Mapping[str, Any]) -> dict[str, Any]:
+    """The context of a form that `changes_of` reads."""
+    texts = record_forms.texts_of(fields, incident)
+    return {"texts": texts, "was": record_forms.packed(texts)}
 
 
 async def submitted(request: Request, ctx: RequestContext) -> dict[str, str]:
@@ -42,7 +112,7 @@ async def saved(
 
 @router.post("/incidents")
 async def open_incident(request: Request, ctx: CurrentContext) -> Response:
-    values = incident_forms.values_of(incident_forms.NEW, await submitted(request, ctx))
+    values = values_of(NEW, await submitted(request, ctx))
 
     async def work(tx: Tx) -> Reply:
         row = await opening.open_by_hand(tx, **values)
@@ -58,20 +128,20 @@ async def open_incident(request: Request, ctx: CurrentContext) -> Response:
 
 @router.post("/incidents/{incident}/edit")
 async def change_facts(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    values, id_ = incident_forms.changes_of(incident_forms.FACTS, await submitted(request, ctx)), id_of(incident)
+    values, id_ = changes_of(FACTS, await submitted(request, ctx)), id_of(incident)
     return await saved(ctx, lambda tx: opening.change(tx, id_, values), "Saved.", f"/incidents/{id_}")
 
 
 @router.post("/incidents/{incident}/next-update")
 async def set_next_update(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    values, id_ = incident_forms.values_of(incident_forms.NEXT_UPDATE, await submitted(request, ctx)), id_of(incident)
+    values, id_ = values_of(NEXT_UPDATE, await submitted(request, ctx)), id_of(incident)
     message = "The next update is set." if values["next_update_at"] else "No further update is promised."
     return await saved(ctx, lambda tx: opening.change(tx, id_, values), message)
 
 
 @router.post("/incidents/{incident}/entries")
 async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    values, id_ = incident_forms.values_of(incident_forms.ENTRY, await submitted(request, ctx)), id_of(incident)
+    values, id_ = values_of(ENTRY, await submitted(request, ctx)), id_of(incident)
 
     async def write(tx: Tx) -> UUID:
         return await timeline.add_entry(tx, (await opening.leading(tx.connection, id_))["id"], **values)
@@ -87,13 +157,13 @@ async def request_calls(request: Request, ctx: CurrentContext, incident: str) ->
 
 @router.post("/incidents/{incident}/steps")
 async def add_step(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    values, id_ = incident_forms.values_of(incident_forms.STEP, await submitted(request, ctx)), id_of(incident)
+    values, id_ = values_of(STEP, await submitted(request, ctx)), id_of(incident)
     return await saved(ctx, lambda tx: steps.add(tx, id_, **values), "The step is added.")
 
 
 @router.post("/incidents/{incident}/steps/{step}/owner")
 async def assign_step(request: Request, ctx: CurrentContext, incident: str, step: str) -> Response:
-    owner = incident_forms.values_of(incident_forms.OWNER, await submitted(request, ctx))["owner"]
+    owner = values_of(OWNER, await submitted(request, ctx))["owner"]
     message = f"Assigned to {owner}." if owner else "The owner is removed."
     return await saved(ctx, lambda tx: steps.assign(tx, id_of(incident), id_of(step), owner), message)
 

@@ -9,7 +9,7 @@ from typing import Any
 from fastapi import APIRouter, Request, Response
 
 from threefold.ui.printing.document import Document
-from threefold_crm.pages.readiness import incident_forms
+from threefold_crm.pages.readiness import incident_changes
 from threefold_crm.pages.readiness.incident_changes import saved, submitted
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
@@ -42,7 +42,10 @@ async def resolve_form(request: Request, ctx: CurrentContext, incident: str) -> 
 
 @router.post("/incidents/{incident}/resolve")
 async def resolve(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    values, id_ = incident_forms.values_of(incident_forms.RESOLUTION, await submitted(request, ctx)), id_of(incident)
+    values, id_ = (
+        incident_changes.values_of(incident_changes.RESOLUTION, await submitted(request, ctx)),
+        id_of(incident),
+    )
     message = "The incident is resolved."
     return await saved(ctx, lambda tx: review.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
 
@@ -65,7 +68,7 @@ async def review_page(request: Request, ctx: CurrentContext, incident: str) -> R
             context["damage"] = await damage.figures(connection, row["id"])
     context |= {"objectives": measures.objective_rows(read.measures), "duration": span}
     return render(
-        request, "readiness/incident_review.html", context | incident_forms.form_of(incident_forms.FINDINGS, row)
+        request, "readiness/incident_review.html", context | incident_changes.form_of(incident_changes.FINDINGS, row)
     )
 
 
@@ -73,7 +76,7 @@ async def review_page(request: Request, ctx: CurrentContext, incident: str) -> R
 async def save_review(request: Request, ctx: CurrentContext, incident: str) -> Response:
     """Save the findings of a review. With ``complete`` in the form, also mark the incident as reviewed."""
     texts, id_ = await submitted(request, ctx), id_of(incident)
-    values, complete = incident_forms.changes_of(incident_forms.FINDINGS, texts), texts.get("complete") == "true"
+    values, complete = incident_changes.changes_of(incident_changes.FINDINGS, texts), texts.get("complete") == "true"
 
     async def save(tx: Tx) -> None:
         await opening.change(tx, id_, values)
@@ -85,7 +88,7 @@ async def save_review(request: Request, ctx: CurrentContext, incident: str) -> R
 
 @router.post("/incidents/{incident}/actions")
 async def add_action(request: Request, ctx: CurrentContext, incident: str) -> Response:
-    values, id_ = incident_forms.values_of(incident_forms.ACTION, await submitted(request, ctx)), id_of(incident)
+    values, id_ = incident_changes.values_of(incident_changes.ACTION, await submitted(request, ctx)), id_of(incident)
     return await saved(ctx, lambda tx: steps.add(tx, id_, **values, of_review=True), "The action is added.")
 
 

@@ -16,7 +16,7 @@ from fastapi.responses import RedirectResponse
 from threefold_crm.model.record_types import CASES
 from threefold_crm.pages.clocks import database_now
 from threefold_crm.pages.query_parameters import OptionalNumber, id_or_none
-from threefold_crm.pages.readiness import incident_changes, incident_forms, incident_review
+from threefold_crm.pages.readiness import incident_changes, incident_review
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
 from threefold_crm.readiness.incidents import measures, opening, scripts, steps, timeline
@@ -87,7 +87,7 @@ async def edit(request: Request, ctx: CurrentContext, incident: str) -> Response
     require_staff(ctx.actor)
     async with ctx.read() as connection:
         row = await opening.leading(connection, id_of(incident))
-    context = {"incident": row, "scenarios": SCENARIOS, **incident_forms.form_of(incident_forms.FACTS, row)}
+    context = {"incident": row, "scenarios": SCENARIOS, **incident_changes.form_of(incident_changes.FACTS, row)}
     return render(request, "readiness/incident_edit.html", context)
 
 

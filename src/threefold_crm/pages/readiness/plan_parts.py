@@ -1,26 +1,86 @@
-"""The lists of the plan and the forms of their entries: board, priorities, steps, agreements and scripts."""
+"""The pages of the plan. Staff read them; administrators change them.
+
+The whole plan has an overview, an approval, a history and a PDF. The board, priorities, steps, agreements and scripts
+each have a list, and a form for their entries. The page of one script shows its draft, its approved versions and a
+preview.
+
+A change is written first, and then its tab is read and rendered again.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Final
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Annotated, Any, Final
+from uuid import UUID
 
-from fastapi import APIRouter, Depends, Request, Response
+from fastapi import APIRouter, Depends, Query, Request, Response
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
-from threefold_crm.model.errors import Invalid
+from threefold.ui.printing.document import Document
+from threefold.ui.printing.protection_words import with_measured
+from threefold_crm.model.errors import Invalid, InvalidValue
+from threefold_crm.model.record_types import Field
+from threefold_crm.model.validation import parse_text
 from threefold_crm.pages import forms
-from threefold_crm.pages.readiness.plan_tabs import change, history_tab, render_tab
-from threefold_crm.pages.rendering import redirect_reply, to_response
+from threefold_crm.pages.clocks import database_now
+from threefold_crm.pages.record_forms import writing_of
+from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import id_of, require_administrator, require_staff, version_of, with_message
-from threefold_crm.pages.typing_context import writing_of
-from threefold_crm.readiness.plan import entries, export, parts, starter, tables, versions
-from threefold_crm.readiness.plan.parts import BOARD, PARTS, SCRIPTS, STEPS, Part
-from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
+from threefold_crm.readiness.plan import (
+    contents,
+    entries,
+    export,
+    history,
+    parts,
+    placeholders,
+    scripts,
+    starter,
+    tables,
+    versions,
+)
+from threefold_crm.readiness.plan.contents import findings_of, is_draft
+from threefold_crm.readiness.plan.parts import BOARD, MAX_SCRIPT_LENGTH, PARTS, SCENARIOS, SCRIPTS, STEPS, Part
+from threefold_crm.readiness.plan.printed import document_of
+from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx, no_content
+from threefold_crm.services import edge_services_of, is_desk
 
-part_router = APIRouter()
+_HISTORY_PAGE_SIZE: Final = 50
+_COMMON: Final = {
+    "SCENARIOS": SCENARIOS,
+    "CHANNELS": parts.CHANNELS,
+    "PLACEHOLDERS": placeholders.PLACEHOLDERS,
+    "span": parts.span,
+    "agreement_state": contents.agreement_state,
+    "example": lambda text: placeholders.fill(text, placeholders.EXAMPLES),
+}
+
+_of_part = APIRouter()
 _PRESET: Final = ("scenario", "channel")  # a link to the form of a new entry can choose these
+
+router = APIRouter(include_in_schema=False)
+
+_NOTE: Final = Field("note", default="", maximum=300)
+_MAX_VERSIONS_SHOWN: Final = 20
+_MAX_NUMBER: Final = 1_000_000
+
+
+def render_tab(request: Request, template: str, context: Mapping[str, Any], *, status: int = 200) -> Response:
+    """The whole page; for htmx, whose target is the element `tab`, only that block."""
+    return render(request, f"readiness/{template}", {**_COMMON, **context}, status=status)
+
+
+async def change(ctx: RequestContext, action: Callable[[Tx], Awaitable[object]]) -> None:
+    """Run a change that has no reply of its own. Returns after the commit."""
+    await ctx.write(no_content(action))
+
+
+async def history_tab(request: Request, ctx: RequestContext, page: int = 1) -> Response:
+    async with ctx.read() as connection:
+        rows = await history.changes(connection, offset=(page - 1) * _HISTORY_PAGE_SIZE, limit=_HISTORY_PAGE_SIZE + 1)
+    context = {"rows": rows[:_HISTORY_PAGE_SIZE], "page": page, "more": len(rows) > _HISTORY_PAGE_SIZE}
+    return render_tab(request, "plan_history.html", context)
 
 
 async def _part_of(request: Request) -> Part:
@@ -30,7 +90,7 @@ async def _part_of(request: Request) -> Part:
 APart = Annotated[Part, Depends(_part_of)]
 
 
-@part_router.get("")
+@_of_part.get("")
 async def listing(request: Request, ctx: CurrentContext, part: APart) -> Response:
     require_staff(ctx.actor)
     return await list_tab(request, ctx, part.name)
@@ -42,14 +102,14 @@ async def list_tab(request: Request, ctx: RequestContext, name: str) -> Response
     return render_tab(request, f"plan_{name}.html", {"plan": plan, "drafts_token": versions.drafts_token(plan)})
 
 
-@part_router.get("/new")
+@_of_part.get("/new")
 async def new_form(request: Request, ctx: CurrentContext, part: APart) -> Response:
     require_administrator(ctx.actor)
     texts = {field.name: parts.text_of(field, field.default) for field in part.fields}
     return await _form(request, ctx, part, texts | {name: request.query_params.get(name, "") for name in _PRESET})
 
 
-@part_router.get("/{entry}/edit")
+@_of_part.get("/{entry}/edit")
 async def edit_form(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
     async with ctx.read() as connection:
@@ -82,12 +142,12 @@ async def _form(
     return render_tab(request, "plan_form.html", context, status=422 if errors else 200)
 
 
-@part_router.post("")
+@_of_part.post("")
 async def add(request: Request, ctx: CurrentContext, part: APart) -> Response:
     return await _save(request, ctx, part, "")
 
 
-@part_router.post("/{entry}")
+@_of_part.post("/{entry}")
 async def edit(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     return await _save(request, ctx, part, entry)
 
@@ -118,7 +178,7 @@ def _next_page(part: Part, row: Row, *, another: bool) -> str:
     return f"/plan/{part.name}" + (f"#{row['scenario']}" if part is STEPS else "")
 
 
-@part_router.post("/{entry}/remove")
+@_of_part.post("/{entry}/remove")
 async def remove(ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
 
@@ -129,14 +189,14 @@ async def remove(ctx: CurrentContext, part: APart, entry: str) -> Response:
     return to_response(await ctx.write(work))
 
 
-@part_router.post("/{entry}/restore")
+@_of_part.post("/{entry}/restore")
 async def restore(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
     await change(ctx, lambda tx: entries.restore(tx, part, id_of(entry)))
     return with_message(await history_tab(request, ctx), f"The {part.one} is restored.")
 
 
-@part_router.post("/{entry}/move")
+@_of_part.post("/{entry}/move")
 async def move(request: Request, ctx: CurrentContext, part: APart, entry: str) -> Response:
     require_administrator(ctx.actor)
     if not part.ordered:
@@ -144,3 +204,125 @@ async def move(request: Request, ctx: CurrentContext, part: APart, entry: str) -
     up = (await forms.fields(request)).get("direction") == "up"
     await change(ctx, lambda tx: entries.move(tx, part, id_of(entry), up=up))
     return await list_tab(request, ctx, part.name)
+
+
+@router.get("/plan/scripts/{script:uuid}")
+async def script_page(request: Request, ctx: CurrentContext, script: UUID) -> Response:
+    require_staff(ctx.actor)
+    return await _page(request, ctx, script)
+
+
+async def _page(request: Request, ctx: RequestContext, script: UUID) -> Response:
+    async with ctx.read() as connection:
+        row = await tables.get(connection, SCRIPTS, script)
+        approved = await scripts.versions(connection, script)
+    context = {"script": row, "versions": approved, "is_draft": is_draft(row, approved[0] if approved else None)}
+    return render_tab(request, "plan_script.html", context)
+
+
+@router.post("/plan/scripts/preview")
+async def preview_script(request: Request, ctx: CurrentContext) -> Response:
+    """The text of the form, filled in for an example customer. It saves nothing."""
+    require_staff(ctx.actor)
+    sent = await forms.fields(request)
+    subject, body = (sent.get(name, "")[:MAX_SCRIPT_LENGTH] for name in ("subject", "body"))
+    context = {"subject": subject, "body": body, "problem": placeholders.problem(f"{subject}\n{body}")}
+    return render_tab(request, "plan_preview.html", context)
+
+
+@router.post("/plan/scripts/approve")
+async def approve_all_scripts(request: Request, ctx: CurrentContext) -> Response:
+    require_administrator(ctx.actor)
+    token = (await forms.fields(request)).get("drafts", "")
+    await change(ctx, lambda tx: versions.approve_drafts(tx, token))
+    return with_message(await list_tab(request, ctx, SCRIPTS.name), "The scripts are approved.")
+
+
+@router.post("/plan/scripts/{script}/approve")
+async def approve_script(request: Request, ctx: CurrentContext, script: str) -> Response:
+    require_administrator(ctx.actor)
+    version = version_of((await forms.fields(request)).get("version", ""))
+    await change(ctx, lambda tx: scripts.approve(tx, id_of(script), version))
+    return with_message(await _page(request, ctx, id_of(script)), "The script is approved and in use.")
+
+
+@router.post("/plan/scripts/{script}/discard")
+async def discard_script_draft(request: Request, ctx: CurrentContext, script: str) -> Response:
+    require_administrator(ctx.actor)
+    version = version_of((await forms.fields(request)).get("version", ""))
+    await change(ctx, lambda tx: scripts.discard_draft(tx, id_of(script), version))
+    return with_message(await _page(request, ctx, id_of(script)), "The draft is discarded.")
+
+
+# After the routes of one script, whose paths also begin with /plan/scripts.
+for _name in PARTS:
+    router.include_router(_of_part, prefix=f"/plan/{_name}")
+
+
+@router.get("/plan")
+async def overview(request: Request, ctx: CurrentContext) -> Response:
+    require_staff(ctx.actor)
+    return await _overview(request, ctx)
+
+
+async def _overview(request: Request, ctx: RequestContext) -> Response:
+    async with ctx.read() as connection:
+        plan = await export.read_plan(connection)
+        approvals = await export.approvals(connection, _MAX_VERSIONS_SHOWN)
+    measured = edge_services_of(request).site().protection.findings
+    context = {"plan": plan, "measured": measured, "findings": findings_of(plan), "approvals": approvals}
+    return render_tab(request, "plan.html", context)
+
+
+@router.post("/plan/starter")
+async def add_starter(request: Request, ctx: CurrentContext) -> Response:
+    require_administrator(ctx.actor)
+    back = (await forms.fields(request)).get("back", "")
+    await change(ctx, lambda tx: entries.add_starter(tx, at_desk=is_desk(request)))
+    page = await list_tab(request, ctx, back) if back in ("steps", "scripts") else await _overview(request, ctx)
+    return with_message(page, "Every scenario now has steps and scripts. Adapt them to your company.")
+
+
+@router.post("/plan/approve")
+async def approve_plan(request: Request, ctx: CurrentContext) -> Response:
+    require_administrator(ctx.actor)
+    sent = await forms.fields(request)
+    try:
+        note = parse_text(_NOTE, sent.get("note", ""))
+    except InvalidValue as error:
+        raise Invalid(f"the note {error}", {"note": str(error)}) from None
+    await change(ctx, lambda tx: versions.approve(tx, note, sent.get("digest", "")))
+    return with_message(await _overview(request, ctx), "The plan is approved. Print it for each board member.")
+
+
+@router.get("/plan/history")
+async def plan_history_page(
+    request: Request, ctx: CurrentContext, page: Annotated[int, Query(ge=1, le=_MAX_NUMBER)] = 1
+) -> Response:
+    require_staff(ctx.actor)
+    return await history_tab(request, ctx, page)
+
+
+@router.get("/plan/print")
+async def print_plan(
+    request: Request, ctx: CurrentContext, version: Annotated[int | None, Query(ge=1, le=_MAX_NUMBER)] = None
+) -> Response:
+    """The current plan as a PDF, or a version as it was approved."""
+    require_staff(ctx.actor)
+    async with ctx.read() as connection:
+        if version is None:
+            document = document_of(await export.read_plan(connection))
+        else:
+            document = await versions.document_at(connection, version)
+        now = await database_now(connection)
+    document = with_measured(document, edge_services_of(request).site().protection.finding_texts, now)
+    ctx.audit_action("exported", "plan")
+    name = "plan.pdf" if version is None else f"plan-version-{version}.pdf"
+    headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
+    return Response(await asyncio.to_thread(_pdf_of, document), media_type="application/pdf", headers=headers)
+
+
+def _pdf_of(document: Document) -> bytes:
+    from threefold.ui.printing.pdf import to_pdf  # noqa: PLC0415 - reportlab is slow to import
+
+    return to_pdf(document)

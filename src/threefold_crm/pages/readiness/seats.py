@@ -14,7 +14,7 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.pages import forms
-from threefold_crm.pages.readiness.plan_tabs import change, render_tab
+from threefold_crm.pages.readiness.plan_parts import change, render_tab
 from threefold_crm.pages.staff import id_of, require_administrator, require_staff, with_message
 from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.plan import export, seats, tables
