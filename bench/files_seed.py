@@ -15,7 +15,7 @@ from itertools import islice
 from bench.files_agent import SET, Agent
 from bench.rig import Rig
 from threefold.protect.files.sources.changes import WAIT_FILES
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.source import Stat
 from threefold.settings.components import open_parts
 from threefold.storage.files.catalogue import Catalogue
@@ -37,10 +37,10 @@ def begin_set(agent: Agent) -> None:
 
 def store_folder(rig: Rig, agent: Agent) -> None:
     """Add every path in the agent's folder to the set that `begin_set` has begun."""
-    asyncio.run(_store_folder(rig, Folder(agent.folder)))
+    asyncio.run(_store_folder(rig, FolderSource(agent.folder)))
 
 
-async def _store_folder(rig: Rig, folder: Folder) -> None:
+async def _store_folder(rig: Rig, folder: FolderSource) -> None:
     async with open_parts(rig.home.settings) as parts:
         stores = SetStores(parts.stores, parts.keyring, parts.clock, SET)
         with closing(Catalogue(stores, chunks=False)) as catalogue:
@@ -59,7 +59,7 @@ async def _store_folder(rig: Rig, folder: Folder) -> None:
 class _Seed:
     """Appends entries to a run. Their versions are at the same place in the WAL as the stored ``root``."""
 
-    def __init__(self, folder: Folder, stores: SetStores, writer: JournalWriter, root: Version) -> None:
+    def __init__(self, folder: FolderSource, stores: SetStores, writer: JournalWriter, root: Version) -> None:
         self._folder = folder
         self._writer = writer
         self._namer = ChunkNamer(stores.keyring)

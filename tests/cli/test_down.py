@@ -6,11 +6,11 @@ from tests.support.command_line import threefold
 from threefold.cli.down import run
 from threefold.cli.down.options import DownOptions
 from threefold.protect.guard.guard_wiring import guard_files
-from threefold.protect.production.standing import Role
+from threefold.protect.production.standing import ProductionRole
 from threefold.settings.home import Home
 
 
-@pytest.mark.parametrize("role", [None, Role.COPY, Role.REPLACED])
+@pytest.mark.parametrize("role", [None, ProductionRole.COPY, ProductionRole.REPLACED])
 def test_only_production_is_told_that_no_change_is_lost(role, tmp_path, monkeypatch, capsys):
     folder = tmp_path / "dr"
     created = threefold("init", str(folder), THREEFOLD_PASSPHRASE="a passphrase of this test")

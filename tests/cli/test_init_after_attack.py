@@ -20,7 +20,7 @@ from threefold.cli.init.run import init
 from threefold.host.init.create import write_secret
 from threefold.host.init.from_stores.waiting_settings import waiting_settings
 from threefold.kernel.errors import BadInput, Refused
-from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, write_hold
+from threefold.protect.files.restoring.hold import RestoreHold, hold_file, read_hold, write_hold
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import to_text
 
@@ -74,7 +74,7 @@ def replace_key(server: SftpServer) -> str:
 
 
 def test_the_settings_stay_and_the_secrets_go(run: Init, old: Path, server: SftpServer, capsys) -> None:
-    hold = Hold("uploads", "/srv/uploads", 1, "/data", aside="/srv/aside")
+    hold = RestoreHold("uploads", "/srv/uploads", 1, "/data", aside="/srv/aside")
     write_hold(hold_file(old, "shop", "uploads"), hold)
     key = replace_key(server)
 
@@ -110,7 +110,7 @@ def test_what_the_attacker_has_is_refused(run: Init, old: Path, server: SftpServ
         )
     with pytest.raises(BadInput, match="--passphrase-file and --after-attack"):
         run(passphrase_file=Path("old"))
-    write_hold(hold_file(old, "shop", "uploads"), Hold("uploads", "/srv/uploads", 1, "/data"))
+    write_hold(hold_file(old, "shop", "uploads"), RestoreHold("uploads", "/srv/uploads", 1, "/data"))
     with pytest.raises(Refused, match="has restored the files of uploads"):
         run(keys_are_new=True)
     assert [each.name for each in old.parent.iterdir()] == ["dr"]

@@ -22,7 +22,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring import disk as restore_disk
 from threefold.protect.files.restoring import room as restore_room
 from threefold.protect.files.restoring import sweep
-from threefold.protect.files.restoring.hold import Hold, check_hold, restored_to, write_hold
+from threefold.protect.files.restoring.hold import RestoreHold, check_hold, restored_to, write_hold
 from threefold.recover.files import set_restore
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
@@ -152,7 +152,7 @@ async def test_a_folder_with_the_settings_is_written_only_if_it_has_nothing_else
     found = await _recover(written.stores, tmp_path, settings=live / "dr")
     assert (live / "passwd").read_bytes() == others.get("passwd", b"stored")
     if others:
-        hold = Hold("docs", str(live), 1, str(tmp_path / "data"), aside=str(found.into))
+        hold = RestoreHold("docs", str(live), 1, str(tmp_path / "data"), aside=str(found.into))
         assert "then: cp -aT" in hold.refusal(live / "dr/hold").hint, "the command moves the settings away"
 
 
@@ -182,7 +182,7 @@ def test_the_printed_command_works(tmp_path: Path, mount: Mount, name: str) -> N
     write_files(tmp_path, {"live/a": b"new", "key": b"", "host": b"new", "used/a": b"new", "used.replaced/a": b"1"})
     mount(tmp_path / "key", "--bind", tmp_path / "host")
     write_files(tmp_path, {"aside" if name == "key" else "aside/a": b"recovered"})
-    write_hold(tmp_path / "hold", hold := Hold("docs", str(tmp_path / name), 1, str(tmp_path / "data")))
+    write_hold(tmp_path / "hold", hold := RestoreHold("docs", str(tmp_path / name), 1, str(tmp_path / "data")))
     refusal = restored_to(tmp_path / "hold", hold, tmp_path / "aside")
     assert refusal is not None
     subprocess.run(["sh", "-c", refusal.hint.partition("then: ")[2].partition(" (")[0]], check=True)

@@ -10,7 +10,7 @@ import pytest
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
 from threefold.protect.production.open_fork import OpenFork
-from threefold.protect.production.succession import Cause, Succession
+from threefold.protect.production.succession import Succession, SuccessionCause
 from threefold.protect.reports.lost_commits import reason_of_part
 from threefold.recover.plan.log_histories import (
     HistoryChoice,
@@ -53,13 +53,13 @@ def test_boundaries(earlier: list[EarlierPart], newest_began_on: int, expected: 
 
 
 def test_only_a_replacement_at_or_after_a_boundary_settles_it() -> None:
-    def settles(cause: Cause, number: int, end: int) -> bool:
+    def settles(cause: SuccessionCause, number: int, end: int) -> bool:
         return is_settled(part(1, 1), (Succession(1, cause, system=7, part=number, end=end),), 7)
 
-    assert settles(Cause.TAKE_OVER, 1, 100)
-    assert settles(Cause.RECOVERY, 2, 5)
-    assert not settles(Cause.RECOVERY, 1, 99)
-    assert not settles(Cause.DIVERGENCE, 1, 100)
+    assert settles(SuccessionCause.TAKE_OVER, 1, 100)
+    assert settles(SuccessionCause.RECOVERY, 2, 5)
+    assert not settles(SuccessionCause.RECOVERY, 1, 99)
+    assert not settles(SuccessionCause.DIVERGENCE, 1, 100)
 
 
 def test_targets_after_a_boundary_need_a_choice_also_without_a_snapshot_there() -> None:

@@ -10,7 +10,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import chosen_ends
 from threefold.protect.production.origin import origin_of
 from threefold.protect.production.stored_chain import StoredChain
-from threefold.protect.production.succession import Cause, Succession
+from threefold.protect.production.succession import Succession, SuccessionCause
 from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.point.origin_reading import highest_timeline
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
@@ -27,7 +27,7 @@ async def test_each_recovery_records_its_origin() -> None:
         await snapshot(primary, stores)
         log = await read_file_log(primary)
         await StoredChain(stores, KEYRING, CLOCK).put(
-            Succession(1, Cause.RECOVERY, log.extent.system_identifier, "a", 4)
+            Succession(1, SuccessionCause.RECOVERY, log.extent.system_identifier, "a", 4)
         )
         async with recover_server(stores, log, Immediate(), **options) as (done, _):
             history = (done.into / "pg_wal/00000005.history").read_bytes()

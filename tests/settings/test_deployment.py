@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from threefold.protect.leader.production_choice import standing_reason
-from threefold.protect.production.standing import Role, Standing
+from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.settings import deployment_reader
 from threefold.settings.deployment import RESTART_UP, Deployment, Runner
 from threefold.settings.deployment_reader import deployment_of
@@ -92,5 +92,5 @@ def test_a_copy_is_told_to_detach_only_if_down_accepts_that(
     tmp_path: Path, files: tuple[str, ...], can_detach: bool
 ) -> None:
     settings = system_in(tmp_path, "up.lock", *files, system=f'data_dir = "{tmp_path}/primary"')
-    remedy = standing_reason(Standing(Role.COPY), None, settings).remedy
+    remedy = standing_reason(Standing(ProductionRole.COPY), None, settings).remedy
     assert ("--release --drop-slot" in remedy) is can_detach

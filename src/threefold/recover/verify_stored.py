@@ -31,7 +31,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.protect.files.restoring.result import Listing
+from threefold.protect.files.restoring.result import PathTally
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate
@@ -510,9 +510,9 @@ class _Check:
             return True
         return False
 
-    def affected_files(self) -> Listing:
+    def affected_files(self) -> PathTally:
         """List the files of which at least one version needs a chunk that is lost."""
-        files = Listing()
+        files = PathTally()
         for _, records in self._catalogue.table.walk():
             versions = list(map(decode, records))
             if any(self._is_lost(name) for each in versions for name in each.chunks):

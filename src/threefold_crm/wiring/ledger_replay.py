@@ -32,7 +32,7 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.protect.production.judgement import judge_primary, read_postmaster
 from threefold.protect.production.life import start_of_primary
-from threefold.protect.production.standing import Role
+from threefold.protect.production.standing import ProductionRole
 from threefold.protect.reports.leader_beacon import find_leader
 from threefold.settings import master_keys
 from threefold.settings.components import Components, active_site_reader, open_parts, store_configs
@@ -104,10 +104,10 @@ class Reach(Enum):
 
 
 _BY_ROLE: Final = {
-    Role.PRODUCTION: Reach.STORES,
-    Role.CANDIDATE: Reach.FILE,
-    Role.REPLACED: Reach.FILE,
-    Role.COPY: Reach.DATABASE,
+    ProductionRole.PRODUCTION: Reach.STORES,
+    ProductionRole.CANDIDATE: Reach.FILE,
+    ProductionRole.REPLACED: Reach.FILE,
+    ProductionRole.COPY: Reach.DATABASE,
 }
 
 
@@ -130,7 +130,7 @@ async def reach_of(connection: Connection, parts: Components) -> Reach:
 def _reach_of_other_system(parts: Components, *, is_copy: bool) -> Reach:
     """Judge a server whose system identifier is not the log's. ``is_copy``: its data comes from that system."""
     if parts.settings.source is not None:  # the CRM uses the managed database, and the log is that of its replica
-        return _BY_ROLE[guard_files(parts.settings).role() or Role.PRODUCTION]
+        return _BY_ROLE[guard_files(parts.settings).role() or ProductionRole.PRODUCTION]
     return Reach.DATABASE if is_copy else Reach.FILE
 
 

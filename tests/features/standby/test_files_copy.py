@@ -21,7 +21,7 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring import room as restore_room
 from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.restoring.writer import Writer
+from threefold.protect.files.restoring.writer import TargetWriter
 from threefold.protect.files.sources.source import excluding
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
@@ -137,7 +137,7 @@ async def test_a_failback_does_not_read_the_files_again(site: Site, monkeypatch:
     copy = site.start()
     copy.claim()
     await copy.update()
-    monkeypatch.delattr(Writer, "_differing")
+    monkeypatch.delattr(TargetWriter, "_differing")
     await copy.complete(site.moment)
     assert not copy.problems
 

@@ -14,7 +14,7 @@ from threefold.health.requirements.files import LocalSet, check_path, check_quer
 from threefold.health.requirements.files_survey import Survey
 from threefold.health.requirements.queries import query_primary
 from threefold.kernel.clock import SystemClock
-from threefold.protect.files.rows.references import Folder
+from threefold.protect.files.rows.references import ReferencedFolder
 from threefold.protect.files.watching.watch_limit import WatchLimit
 from threefold.protect.reports.files_beacon import SetStatus
 
@@ -69,9 +69,9 @@ async def test_a_link_out_is_followed_accepted_or_in_another_set(media: LocalSet
     assert followed.startswith("ok: 2 files")
     assert len(await _found(replace(media, others=(tmp_path / "disk",)))) == 1
     assert (await _found(replace(media, accept=("link:media/*",))))[1].startswith("ok: accepted")
-    folder = Folder(media.root, follow=("old",))
+    folder = ReferencedFolder(media.root, follow=("old",))
     assert [folder.resolve(each) for each in (b"old/b.pdf", b"old/../2026/a.pdf")] == [b"old/b.pdf", None]
-    assert Folder(media.root).resolve(b"old/b.pdf") is None
+    assert ReferencedFolder(media.root).resolve(b"old/b.pdf") is None
 
 
 async def test_a_server_folder_in_a_set_fails_unless_it_is_excluded(media: LocalSet) -> None:

@@ -14,7 +14,7 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import Site, until
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S
-from threefold.protect.files.restoring.hold import Hold, hold_file, write_hold
+from threefold.protect.files.restoring.hold import RestoreHold, hold_file, write_hold
 
 
 async def _until(status: StatusCommand, said: str) -> dict[str, Any]:
@@ -52,7 +52,7 @@ async def test_the_status_follows_the_agent_and_its_hints_work(
         monkeypatch.setenv("THREEFOLD_SYSTEM__ACCEPT", '["keys:postgres"]')
         await _until(status, "has not run yet")
         held = hold_file(env.home, (await status.facts())["system"], "media")
-        write_hold(held, Hold("media", str(env.home / "media"), 0, "data"))
+        write_hold(held, RestoreHold("media", str(env.home / "media"), 0, "data"))
         assert "until `threefold recover` has restored" in str((await status.facts())["reasons"])
         held.unlink()
 

@@ -8,9 +8,9 @@ from datetime import timedelta
 import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing import absence
-from threefold.protect.files.watching.observer import Primary
+from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
 
@@ -145,7 +145,7 @@ async def test_after_a_failover_a_few_missing_files_are_deletions(stores, root, 
     end = (await store_folder(stores, root)).end
     (volume / "2026/7").unlink()
     mounts.bind(volume, root)
-    async with keeping(stores, root, Primary(stores.clock, 0, 2, ((1, end),), end + 50)) as running:
+    async with keeping(stores, root, ObservedPrimary(stores.clock, 0, 2, ((1, end),), end + 50)) as running:
         assert not running.problems
     assert len(await stored_contents(stores)) == 29
 
@@ -165,7 +165,7 @@ async def test_a_moment_before_the_agent_has_found_the_volume_absent_is_in_doubt
     mounts.bind(volume, root)
     moment = replace(await store_folder(stores, root), at=stores.clock.now())
     mounts.remove(root)
-    await store_folder(stores, root, Primary(stores.clock, 0, 1, (), moment.end, ahead_us=5_000_000))
+    await store_folder(stores, root, ObservedPrimary(stores.clock, 0, 1, (), moment.end, ahead_us=5_000_000))
     assert "30 stored files are missing" in (await doubts(stores, moment)).notes[-1]
 
 
@@ -209,7 +209,7 @@ async def test_a_volume_that_goes_during_a_scan_deletes_nothing(stores, root, vo
 
 async def test_the_absent_target_of_a_followed_link_deletes_nothing(stores, root, volume):
     (root / "disk").symlink_to(volume)
-    async with keeping(stores, root, source=Folder(root, follow=["disk"])) as running:
+    async with keeping(stores, root, source=FolderSource(root, follow=["disk"])) as running:
         volume.rename(volume.with_name("away"))
         await running.commit()
         assert running.problems["root-missing"].endswith("disk is missing; the stores keep its 30 stored files")

@@ -10,10 +10,10 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder
 from tests.support.waiting import HANG_S
 from threefold.kernel.errors import Fenced, Unavailable
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.agent import Agent
 from threefold.protect.files.storing.keeper import Keeper
-from threefold.protect.files.watching.observer import Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent, write_agent
 from threefold.storage.files.object_keys import RUNS
 
@@ -21,7 +21,7 @@ from threefold.storage.files.object_keys import RUNS
 @pytest.mark.parametrize(("has_successor", "host"), [(True, "other"), (False, "own")])
 async def test_a_foreign_beacon_is_overwritten_only_by_the_agent_of_the_newest_run(tmp_path, has_successor, host):
     stores = memory_set()
-    agent = Agent("threefold_files", [ProtectedSet(stores, Folder(tmp_path, ()), str(tmp_path))], None)
+    agent = Agent("threefold_files", [ProtectedSet(stores, FolderSource(tmp_path, ()), str(tmp_path))], None)
     async with keeping(stores, tmp_path) as running:
         agent._keepers[stores.name] = running.keeper
         status = replace(agent.status(), host="own")
@@ -37,7 +37,7 @@ async def test_a_foreign_beacon_is_overwritten_only_by_the_agent_of_the_newest_r
 
 async def test_a_failed_keeper_is_restarted_only_until_another_agent_has_begun_a_run(tmp_path, monkeypatch):
     stores, runs, real_run = memory_set(), [], Keeper.run
-    protected = ProtectedSet(stores, Folder(tmp_path, ()), str(tmp_path))
+    protected = ProtectedSet(stores, FolderSource(tmp_path, ()), str(tmp_path))
     agent = Agent("threefold_files", [protected], None)
 
     async def run_and_lose_the_line(keeper):
@@ -51,5 +51,5 @@ async def test_a_failed_keeper_is_restarted_only_until_another_agent_has_begun_a
     monkeypatch.setattr(Keeper, "run", run_and_lose_the_line)
     agent._connected.set()
     with pytest.raises(Fenced):
-        await asyncio.wait_for(agent._keep(protected, Primary(stores.clock, 0, 1, (), 1000), 0), HANG_S)
+        await asyncio.wait_for(agent._keep(protected, ObservedPrimary(stores.clock, 0, 1, (), 1000), 0), HANG_S)
     assert runs == [1, 2]

@@ -16,7 +16,7 @@ from tests.support.storage.written_versions import FOLDER, WrittenSet
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
 from threefold.protect.files.sources import folder, mounts
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.mounts import parse_mounts
 from threefold.protect.files.storing import reviews
 from threefold.storage.files import attributes
@@ -207,7 +207,7 @@ async def test_a_volume_stays_one_while_its_container_is_stopped(root: Path, mon
     stores, flags = memory_set(), []
     for running, setting in ((False, None), (True, None), (False, None), (True, "name")):
         monkeypatch.setattr(folder, "is_volume", lambda _, found=running: found)
-        await store_folder(stores, root, source=Folder(root, owners=setting))
+        await store_folder(stores, root, source=FolderSource(root, owners=setting))
         async with open_catalogue(stores) as catalogue:
             flags.append(catalogue.versions(b"")[-1].flags & ~Flag.ATTRIBUTES_READ)
     assert flags == [0, Flag.OWNERS_BY_NUMBER, Flag.OWNERS_BY_NUMBER, Flag.OWNERS_BY_NAME]

@@ -18,7 +18,7 @@ from tests.support.storage.seaweedfs import seaweedfs
 from tests.support.storage.store_servers import Server
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.protect.files.sources import bucket as module
-from threefold.protect.files.sources.bucket import Bucket
+from threefold.protect.files.sources.bucket import BucketSource
 from threefold.protect.files.sources.source import Stat
 from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.settings.sections.sections import load
@@ -54,8 +54,8 @@ class Objects:
     def delete(self, key: str) -> None:
         obstore.delete(self._client, f"{self._prefix}/{key}")
 
-    def source(self, *exclude: str) -> Bucket:
-        return Bucket(self._through, exclude)
+    def source(self, *exclude: str) -> BucketSource:
+        return BucketSource(self._through, exclude)
 
 
 @pytest.fixture(scope="module")
@@ -70,7 +70,7 @@ def objects(server: Server) -> Iterator[Objects]:
         yield Objects(server, proxy)
 
 
-def content(source: Bucket, path: bytes) -> bytes | str | None:
+def content(source: BucketSource, path: bytes) -> bytes | str | None:
     try:
         with source.open(path) as opened:
             return opened and (_FOLDER if opened.stat.is_folder else b"".join(opened.content))
@@ -78,7 +78,7 @@ def content(source: Bucket, path: bytes) -> bytes | str | None:
         return error.strerror
 
 
-def scan(source: Bucket) -> dict[str, bytes | str | None]:
+def scan(source: BucketSource) -> dict[str, bytes | str | None]:
     """The content or the error of each path below the root."""
     found = list(source.walk(b""))
     assert [path for path, _ in found] == sorted((path for path, _ in found), key=sort_key)

@@ -11,7 +11,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.report import discard_event
 from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.sources.folder import Folder, followed_folders
+from threefold.protect.files.sources.folder import FolderSource, followed_folders
 from threefold.protect.files.sources.source import excluding
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
@@ -23,7 +23,9 @@ async def stores(tmp_path, monkeypatch):
         monkeypatch.setattr(f"threefold.protect.files.restoring.{module}.sync_file_system", lambda _: None)
     write_files(tmp_path, {"root/first": b"1", "disk/12/contract": b"signed"})
     (tmp_path / "root/2026").symlink_to(tmp_path / "disk")
-    await store_folder(stores := memory_set(), tmp_path / "root", source=Folder(tmp_path / "root", follow=["2026"]))
+    await store_folder(
+        stores := memory_set(), tmp_path / "root", source=FolderSource(tmp_path / "root", follow=["2026"])
+    )
     (tmp_path / "disk/12/contract").unlink()
     return stores
 

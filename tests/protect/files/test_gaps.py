@@ -12,7 +12,7 @@ from tests.support.storage.files import doubts, keeping, memory_set, stored_cont
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.protect.files.reporting import condition
 from threefold.protect.files.sources import folder
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.watching import observer
 from threefold.storage.files.choice import Moment
@@ -60,7 +60,7 @@ async def test_a_link_out_of_the_set_is_a_problem_until_it_is_followed(stores, r
     assert (await doubts(stores)).notes == [f"at this moment: {problem.message}"]
     assert not (await doubts(stores, before)).notes
 
-    source = Folder(root, follow=setting_in(problem.hint, "follow"))
+    source = FolderSource(root, follow=setting_in(problem.hint, "follow"))
     async with keeping(stores, root, running.primary, source=source) as running:
         write_files(tmp_path, {"disk/2026/12/offer": b"o"})
         await running.commit()
@@ -72,7 +72,7 @@ async def test_a_link_out_of_the_set_is_a_problem_until_it_is_followed(stores, r
 async def test_a_link_that_is_no_longer_followed_is_no_absent_volume(stores, root, tmp_path):
     for name in ("2026", "again"):
         (root / name).symlink_to(tmp_path / "disk/2026")
-    async with keeping(stores, root, source=Folder(root, follow=["2026"])) as running:
+    async with keeping(stores, root, source=FolderSource(root, follow=["2026"])) as running:
         await running.commit()
     async with keeping(stores, root, running.primary) as running:
         (problem,) = running.keeper.status().problems
@@ -107,7 +107,7 @@ async def test_only_a_link_to_unprotected_content_is_a_problem(stores, root, tmp
     targets = {"inside": "first", "other set": tmp_path / "disk/2026", "log": "/dev/stdout", "early": tmp_path / "late"}
     for name, target in targets.items():
         (root / name).symlink_to(target)
-    async with keeping(stores, root, source=Folder(root, others=[tmp_path / "disk"])) as running:
+    async with keeping(stores, root, source=FolderSource(root, others=[tmp_path / "disk"])) as running:
         assert not running.problems
         write_files(tmp_path, {"late/file": b"l"})
         await running.until(lambda: running.problems, "the target")
@@ -116,7 +116,7 @@ async def test_only_a_link_to_unprotected_content_is_a_problem(stores, root, tmp
 
 async def test_a_followed_link_may_appear_later_and_may_lead_to_a_file_but_not_around_the_set(stores, root, tmp_path):
     (root / "up").symlink_to(tmp_path)
-    async with keeping(stores, root, source=Folder(root, follow=["key", "up"])) as running:
+    async with keeping(stores, root, source=FolderSource(root, follow=["key", "up"])) as running:
         (root / "key").symlink_to(tmp_path / "disk/2026/contract")
         await running.commit()
         write_files(tmp_path, {"disk/2026/contract": b"changed"})
@@ -132,7 +132,7 @@ async def test_a_second_link_into_a_followed_target_leads_out_unless_a_recovery_
     (root / "through the set").symlink_to("2026/contract")
     (root / "2026/relative").symlink_to("contract")
     (root / "direct").symlink_to(tmp_path / "disk/2026")
-    async with keeping(stores, root, source=(source := Folder(root, follow=["2026"]))):
+    async with keeping(stores, root, source=(source := FolderSource(root, follow=["2026"]))):
         assert list(source.links.found) == [b"direct"]
 
 

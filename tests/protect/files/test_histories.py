@@ -22,10 +22,10 @@ from tests.support.storage.files import Keeping, memory_set, stored_contents, wr
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import next_poll
 from threefold.kernel.errors import Fenced, NotFound
-from threefold.protect.files.later.record import Mark, RecordWriter, State
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.later.record import PathMark, RecordWriter, State
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
-from threefold.protect.files.watching.observer import Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files import set_stores
 from threefold.storage.files.choice import Horizon, Moment, RecoveryRecord
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
@@ -83,7 +83,7 @@ class History:
         self.stores = memory_set(store=UnreliableStore)
         for store in self.stores.stores.values():
             store.chance = random.Random(self.chance.random())
-        self.primary = Primary(self.stores.clock, 0, 1, (), 1000)
+        self.primary = ObservedPrimary(self.stores.clock, 0, 1, (), 1000)
         self.files, self.possible = {"keep": b"keep"}, {b"keep", b""}
         self.to_come = {}  # the files that a restore has yet to bring
         self.commits, self.ancestry = [], []
@@ -92,7 +92,7 @@ class History:
         self.start()
 
     def start(self):
-        protected = ProtectedSet(self.stores.another(), Folder(self.root), str(self.root))
+        protected = ProtectedSet(self.stores.another(), FolderSource(self.root), str(self.root))
         self.running = Keeping(protected, self.primary, self.keeper, self.confirmed)
 
     def confirmed(self):
@@ -242,7 +242,7 @@ class History:
         write_files(self.root, self.files)
         timeline = max(each.moment.timeline for each in self.commits) + 1
         forks = (*target.moment.forks, (target.moment.timeline, target.moment.end))
-        self.primary = Primary(old.clock, part, timeline, forks, target.moment.end + 50, old.ahead_us)
+        self.primary = ObservedPrimary(old.clock, part, timeline, forks, target.moment.end + 50, old.ahead_us)
         self.primary.recoveries = target.moment.recoveries
         self.start()
         await self.commit()
@@ -271,7 +271,7 @@ class History:
         recoveries = (*moment.recoveries, recovery)
         without_agent = Moment(part, timeline, forks, recoveries=recoveries)
         assert await stored_contents(self.stores, without_agent) == given, "the new site has other files"
-        self.primary = Primary(old.clock, part, timeline, forks, moment.end + 50, old.ahead_us, recoveries)
+        self.primary = ObservedPrimary(old.clock, part, timeline, forks, moment.end + 50, old.ahead_us, recoveries)
         self.start()
         await self.commit()
 
@@ -281,7 +281,7 @@ class History:
         shutil.rmtree(self.root)
         write_files(self.root, self.files)
         with closing(RecordWriter(self.root)) as record:
-            record.add(Mark.PLACED.of(path.encode()) for path in self.files)
+            record.add(PathMark.PLACED.of(path.encode()) for path in self.files)
             record.save(State("data", await self.stores.newest(RUNS)))
 
     async def clone(self):

@@ -8,13 +8,13 @@ import pytest
 
 from tests.support.storage.files import write_files
 from threefold.kernel.errors import Refused
-from threefold.protect.files.restoring.hold import Hold, check_hold, on_lines, restored_to, write_hold
+from threefold.protect.files.restoring.hold import RestoreHold, check_hold, on_lines, restored_to, write_hold
 
 RECOVERED = {"aside/docs/.keep": b"", "aside/docs/a/offer": b"offer", "aside/key": b"the old key"}
 
 
 def _held(folder: Path, name: str) -> Refused | None:
-    write_hold(folder / "hold", hold := Hold(name, str(folder / name), 1, "data"))
+    write_hold(folder / "hold", hold := RestoreHold(name, str(folder / name), 1, "data"))
     with pytest.raises(Refused, match="until `threefold recover` has restored"):
         check_hold(folder / "hold", folder / name, 2)
     return restored_to(folder / "hold", hold, folder / "aside" / name)

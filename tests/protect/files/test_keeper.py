@@ -15,12 +15,12 @@ from tests.support.storage.files import keeping, memory_set, store_folder, store
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import run_ready_tasks
 from threefold.kernel.errors import Fenced, ThreefoldError
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.mounts import remote_file_system
 from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.storing import batch, intake, keeper, recorder
 from threefold.protect.files.watching import observer
-from threefold.protect.files.watching.observer import Primary
+from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.journal_writer import fence
 from threefold.storage.files.version import Kind
@@ -134,9 +134,9 @@ async def test_odd_names_links_and_special_files(stores, root, tmp_path):
 def test_a_folder_that_has_become_a_link_is_not_followed(root, tmp_path):
     write_files(tmp_path, {"outside/secret": b"secret"})
     (root / "folder").symlink_to(tmp_path / "outside")
-    with Folder(root).open(b"folder/secret") as opened:
+    with FolderSource(root).open(b"folder/secret") as opened:
         assert opened is None
-    assert not list(Folder(root).walk(b"folder/secret"))
+    assert not list(FolderSource(root).walk(b"folder/secret"))
 
 
 async def test_a_moved_folder_is_not_uploaded_again_and_stays_watched(stores, root):
@@ -199,7 +199,7 @@ async def test_a_mass_rewrite_is_reported_however_long_before_the_scan_it_was(st
     write_files(root, {f"{n}": b"encrypted %d" % n for n in range(30)})
     now = stores.clock.now()
     later = SimpleNamespace(now=lambda: now + timedelta(days=2), monotonic=stores.clock.monotonic)
-    async with keeping(stores, root, Primary(later, 0, 1, (), 2000)) as running:
+    async with keeping(stores, root, ObservedPrimary(later, 0, 1, (), 2000)) as running:
         assert running.problems["mass-change"].startswith("30 files were deleted or rewritten")
 
 
@@ -320,7 +320,7 @@ async def test_an_abandoned_history_is_not_mixed_in(stores, root):
         old_end = await running.commit()
     shutil.rmtree(root)
     write_files(root, {"first": b"1", "new": b"n"})
-    last = await store_folder(stores, root, Primary(stores.clock, 1, 2, ((1, fork.end),), fork.end + 5000))
+    last = await store_folder(stores, root, ObservedPrimary(stores.clock, 1, 2, ((1, fork.end),), fork.end + 5000))
     assert await stored_contents(stores, last) == {"first": b"1", "new": b"n"}
     assert await stored_contents(stores, old_end) == {"first": b"abandoned", "only-there": b"x"}
 

@@ -9,10 +9,10 @@ import pytest
 from tests.support.storage.files import Keeping, keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing import intake
 from threefold.protect.files.watching import observer
-from threefold.protect.files.watching.observer import Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files import compaction
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment
@@ -120,7 +120,7 @@ async def test_the_chunks_of_a_file_are_not_reused_after_its_deletion_is_stored(
 
 
 async def test_a_watched_folder_can_be_scanned_afterwards(stores, root):
-    folder = Folder(root)
+    folder = FolderSource(root)
     for waits in (True, False):
         async with keeping(stores, root, source=folder, waits=waits):
             assert await stored_contents(stores) == FILES
@@ -131,7 +131,9 @@ async def test_a_set_whose_first_scan_fails_is_not_complete(stores):
         def walk(self, path, deep=True):
             raise Unavailable("cannot list the bucket")
 
-    running = Keeping(ProtectedSet(stores, Unreachable(), "s3://b", waits=False), Primary(stores.clock, 0, 1, (), 100))
+    running = Keeping(
+        ProtectedSet(stores, Unreachable(), "s3://b", waits=False), ObservedPrimary(stores.clock, 0, 1, (), 100)
+    )
     await running.until(lambda: running.keeper.status().problems and not running.keeper._round, "the failure")
     assert running.keeper.status().starting
     await running.stop()
@@ -140,7 +142,7 @@ async def test_a_set_whose_first_scan_fails_is_not_complete(stores):
 
 
 async def test_a_history_begins_just_before_a_prune_drops_what_it_inherits(stores, root, monkeypatch):
-    recovered = Primary(stores.clock, 0, 2, ((1, Lsn(1150)),), 1150)
+    recovered = ObservedPrimary(stores.clock, 0, 2, ((1, Lsn(1150)),), 1150)
     async with keeping(stores, root) as running:
         await running.commit()
         await running.commit()

@@ -18,8 +18,8 @@ from tests.support.waiting import until
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.later import bringing as later_restore
 from threefold.protect.files.later.record import RecordWriter, State, remove_record
-from threefold.protect.files.restoring.hold import Hold, check_hold, write_hold
-from threefold.protect.files.watching.observer import Primary
+from threefold.protect.files.restoring.hold import RestoreHold, check_hold, write_hold
+from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import RecoveryRecord
 from threefold.storage.files.set_stores import SetStores
@@ -56,7 +56,7 @@ async def _half_restored(
             filling = asyncio.create_task(later_restore.fill(record, catalogue, moment, NoProgress(), owners=None))
             await until(lambda: record.state.files == len(AWAITED), "the first batch")
             async with keeping(
-                stores, root, Primary(stores.clock, 0, 2, ((1, moment.end),), 5000, 0, (recovery,))
+                stores, root, ObservedPrimary(stores.clock, 0, 2, ((1, moment.end),), 5000, 0, (recovery,))
             ) as agent:
                 yield agent, go_on, filling
             go_on.set()
@@ -102,7 +102,7 @@ async def test_the_files_of_another_recovery_are_not_the_applications(tmp_path, 
 
 
 def test_the_hold_of_a_set_that_follows_ends_and_only_that_has_a_new_field(tmp_path: Path) -> None:
-    file, hold = tmp_path / "hold", Hold("docs", str(tmp_path / "docs"), 1, "data")
+    file, hold = tmp_path / "hold", RestoreHold("docs", str(tmp_path / "docs"), 1, "data")
     write_hold(file, hold)
     assert "follows" not in file.read_text().replace(str(tmp_path), "")
     write_hold(file, replace(hold, follows=True))

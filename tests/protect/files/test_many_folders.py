@@ -10,7 +10,7 @@ from inotify_simple import INotify
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
 from tests.support.waiting import until
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.watching import marks, observer, watch
 from threefold.protect.files.watching.watch_limit import WatchLimit
 from threefold.storage.files.catalogue import open_catalogue
@@ -43,7 +43,7 @@ def allowed(monkeypatch):
 
     monkeypatch.setattr(INotify, "add_watch", add_watch)
     monkeypatch.setattr(INotify, "rm_watch", lambda self, found: (used.discard(found), remove(self, found)))
-    monkeypatch.setattr(marks.Marks, "add", lambda *_: False)
+    monkeypatch.setattr(marks.FanotifyMarks, "add", lambda *_: False)
     monkeypatch.setattr(watch, "watch_limit", lambda: WatchLimit(limit[0]))
     return limit
 
@@ -132,7 +132,7 @@ async def test_commits_wait_for_a_hard_link_without_a_watch(stores, root, tmp_pa
 
 
 async def test_changes_outside_the_set_wake_the_agent_once_between_two_ticks(root, tmp_path, fanotify):
-    with closing(watching := watch.Watch(folder := Folder(root))):
+    with closing(watching := watch.Watch(folder := FolderSource(root))):
         list(folder.walk(b""))
         write_files(tmp_path, {"outside": b"1"})
         assert not watching.read()

@@ -9,7 +9,7 @@ from tests.support.storage.files import keeping, memory_set, stored_contents, wr
 from tests.support.storage.narrow_line import NarrowLine
 from tests.support.waiting import delay
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.agent import Agent
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent
@@ -23,7 +23,7 @@ RATE = 250e3
 
 async def test_the_beacon_has_the_backlog_and_blames_no_store(tmp_path):
     stores = memory_set(store=NarrowLine(RATE).store)
-    agent = Agent("threefold_files", [ProtectedSet(stores, Folder(tmp_path, ()), str(tmp_path))], None)
+    agent = Agent("threefold_files", [ProtectedSet(stores, FolderSource(tmp_path, ()), str(tmp_path))], None)
     files = {"scan.pdf": os.urandom(2_000_000)}
 
     async def beacon():

@@ -9,11 +9,11 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.protect.files.sources import folder as folder_module
 from threefold.protect.files.sources import plain_files
-from threefold.protect.files.sources.changes import Change, Stamp
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.changes import PathChange, Stamp
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.plain_files import PlainFiles
 from threefold.protect.files.sources.workers import Worker
-from threefold.protect.files.storing.intake import Backlog
+from threefold.protect.files.storing.intake import ChangeBacklog
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.version import Version, encode, sort_key
@@ -42,7 +42,9 @@ def _expanded(scan):
 @pytest.fixture
 def stored(root):
     with closing(BlockTable()) as table:
-        table.add(b"".join(encode(Version(path, b"", b"", b"", *found)) for path, found in _one_by_one(Folder(root))))
+        table.add(
+            b"".join(encode(Version(path, b"", b"", b"", *found)) for path, found in _one_by_one(FolderSource(root)))
+        )
         yield StoredFiles(table, None, 1)
 
 
@@ -56,7 +58,7 @@ def test_a_scan_in_processes_finds_what_the_general_code_finds(root, workers, mo
     os.mkfifo(root / "g/4-pipe")
     if fault == "not started":
         monkeypatch.setattr(sys, "executable", "/bin/false")
-    folder, found, watched = Folder(root, ["*.tmp"]), [], []
+    folder, found, watched = FolderSource(root, ["*.tmp"]), [], []
     folder.before_reading = lambda path, *_: watched.append(path)
     for each in folder.scan(b"", in_processes=True):
         found.append(each)
@@ -68,7 +70,7 @@ def test_a_scan_in_processes_finds_what_the_general_code_finds(root, workers, mo
 
 
 def test_a_file_that_becomes_a_folder_after_the_listing_is_scanned(root):
-    folder = Folder(root)
+    folder = FolderSource(root)
     grouped = folder._grouped
 
     def replacing(prefix, *more):
@@ -88,7 +90,7 @@ def test_only_the_changed_files_of_a_group_differ(root, stored):
     (root / "c/8").unlink()
     (root / "d/5").chmod(0o600)
     write_files(root, {"e/45": b""})
-    scan = Folder(root).scan(b"")
+    scan = FolderSource(root).scan(b"")
     found = {path: bool(stat) for path, stat in stored.differences(b"", scan, NO_LIMIT) if b"/" in path}
     assert found == {b"a/8": True, b"b/0": False, b"c/8": False, b"d/5": True, b"e/45": True}
 
@@ -96,25 +98,25 @@ def test_only_the_changed_files_of_a_group_differ(root, stored):
 def test_an_unchanged_folder_is_counted_and_compared_without_decoding_its_records(root, stored, monkeypatch):
     monkeypatch.delattr("threefold.storage.files.version_table.marshal")
     assert stored.totals()[:2] == (len(FILES), sum(map(len, FILES.values())))
-    assert not list(stored.differences(b"", Folder(root).scan(b""), NO_LIMIT))
+    assert not list(stored.differences(b"", FolderSource(root).scan(b""), NO_LIMIT))
 
 
 def test_a_group_with_the_same_status_under_other_paths_differs(root, stored):
-    folder, group = Folder(root).scan(b"a")
+    folder, group = FolderSource(root).scan(b"a")
     scan = [folder, group._replace(prefix=b"a/x")]
     assert len(list(stored.differences(b"a", scan, NO_LIMIT))) == 18
 
 
 def test_a_file_in_doubt_differs_although_its_group_is_unchanged(root, stored):
     doubt_ns = (root / "i/8").stat().st_ctime_ns
-    assert b"i/8" in dict(stored.differences(b"", Folder(root).scan(b""), doubt_ns))
-    assert not dict(stored.differences(b"", Folder(root).scan(b""), doubt_ns + 1))
+    assert b"i/8" in dict(stored.differences(b"", FolderSource(root).scan(b""), doubt_ns))
+    assert not dict(stored.differences(b"", FolderSource(root).scan(b""), doubt_ns + 1))
 
 
 async def test_a_small_scan_and_one_for_which_no_commit_waits_start_no_process(root, workers, monkeypatch):
     await store_folder(memory_set(), root, waits=False)
     monkeypatch.setattr(plain_files, "MIN_FILES", len(FILES) + 1)
-    list(Folder(root).scan(b"", in_processes=True))
+    list(FolderSource(root).scan(b"", in_processes=True))
     assert not workers
 
 
@@ -139,8 +141,8 @@ async def test_a_restart_with_processes_stores_what_changed_before_and_during_it
 
 def test_the_backlog_counts_a_path_once_and_keeps_its_first_stamp():
     first, later = Stamp(2, 2), Stamp(1, 1)
-    with closing(Backlog()) as backlog:
-        backlog.add(Change(b"%d" % (n % 40), first if n < 40 else later, 10) for n in range(130))
-        backlog.add([Change(b"1", first, -1)])
+    with closing(ChangeBacklog()) as backlog:
+        backlog.add(PathChange(b"%d" % (n % 40), first if n < 40 else later, 10) for n in range(130))
+        backlog.add([PathChange(b"1", first, -1)])
         assert (backlog.files, backlog.size, backlog.earliest) == (41, 400, first)
         assert [each.stamp for each in backlog.take(100, 1000)] == [first] * 41

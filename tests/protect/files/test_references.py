@@ -12,7 +12,7 @@ import pytest_asyncio
 
 from tests.support.postgres.cluster import BOTH, cluster
 from threefold.kernel.errors import BadInput
-from threefold.protect.files.rows.references import Fault, Folder, Reference, check_references
+from threefold.protect.files.rows.references import Reference, ReferencedFolder, ReferenceFault, check_references
 
 in_module = pytest.mark.asyncio(loop_scope="module")
 
@@ -31,7 +31,7 @@ def folder(tmp_path):
     (tmp_path / "set/a").mkdir(parents=True)
     (tmp_path / "set/a/é 1%").write_bytes(b"text")
     (tmp_path / "outside").write_bytes(b"text")
-    return Folder(tmp_path / "set", "/srv/files")
+    return ReferencedFolder(tmp_path / "set", "/srv/files")
 
 
 @asynccontextmanager
@@ -61,7 +61,7 @@ async def test_each_form_of_a_checksum_tells_the_content_from_another(server, fo
     async with connected(server) as connection:
         found = await check_references(connection, "uploads", query, folder)
         quick = await check_references(connection, "uploads", query, folder, checksums=False)
-    assert (found.references, found.sizes, found.checksums, found.faults) == (2, 1, 1, {Fault.CHECKSUM: 1})
+    assert (found.references, found.sizes, found.checksums, found.faults) == (2, 1, 1, {ReferenceFault.CHECKSUM: 1})
     assert quick.summary == "rows refer to 2 files; all are present, 2 compared by size and 0 by checksum"
 
 
@@ -119,16 +119,16 @@ async def test_a_wrong_query_is_explained_without_a_value_and_changes_nothing(se
         ("relative/é 1%", None),
         ("absolute/é 1%", None),
         ("/srv/files/a/é 1%", None),
-        ("a", Fault.MISSING),
-        ("pipe", Fault.MISSING),
-        ("a/é 1%/b", Fault.MISSING),
-        ("../outside", Fault.OUTSIDE),
-        ("/srv/files/../outside", Fault.OUTSIDE),
-        ("{outside}", Fault.OUTSIDE),
-        ("out", Fault.OUTSIDE),
-        ("up/outside", Fault.OUTSIDE),
-        ("loop", Fault.OUTSIDE),
-        ("a\0", Fault.OUTSIDE),
+        ("a", ReferenceFault.MISSING),
+        ("pipe", ReferenceFault.MISSING),
+        ("a/é 1%/b", ReferenceFault.MISSING),
+        ("../outside", ReferenceFault.OUTSIDE),
+        ("/srv/files/../outside", ReferenceFault.OUTSIDE),
+        ("{outside}", ReferenceFault.OUTSIDE),
+        ("out", ReferenceFault.OUTSIDE),
+        ("up/outside", ReferenceFault.OUTSIDE),
+        ("loop", ReferenceFault.OUTSIDE),
+        ("a\0", ReferenceFault.OUTSIDE),
     ],
 )
 def test_only_a_file_within_the_set_is_present(folder, path, fault):

@@ -22,16 +22,16 @@ from threefold.protect.applications.left_out import Coverage
 from threefold.protect.files.rows import queries as row_queries
 from threefold.protect.files.rows.elsewhere import find_elsewhere
 from threefold.protect.files.rows.findings import RowSource, without_files
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.agent import Agent
-from threefold.protect.files.storing.row_lookup import Pace, Ready, RowLookup
+from threefold.protect.files.storing.row_lookup import LookupPauses, Ready, RowLookup
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import coverage_of, references_by_database, row_source
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, write_agent
 from threefold.settings.sections.files import FileSet
 from threefold.settings.sections.sections import Settings
 
-PACE = Pace(first_s=0, second_look_s=0.123, poll_s=0.01)
+PACE = LookupPauses(first_s=0, second_look_s=0.123, poll_s=0.01)
 ROWS = RowSource("postgres", "SELECT name AS path FROM uploads")
 APPLICATIONS = {
     "chatwoot": """
@@ -68,7 +68,7 @@ async def looking(dsn, root, rows=ROWS, exclude=(), accept=()):
     stores = memory_set()
     async with keeping(stores, root, exclude=exclude) as running:
         stores.clock = Pausing()
-        protected = ProtectedSet(stores, Folder(root, exclude), str(root), accept=accept)
+        protected = ProtectedSet(stores, FolderSource(root, exclude), str(root), accept=accept)
         lookup = RowLookup(protected, rows, lambda: (s := running.keeper.stored) and Ready(dsn, s, 0), PACE)
         yield lookup, running, stores.clock
 
@@ -139,7 +139,7 @@ async def test_only_a_set_with_a_query_is_looked_up():
 def protected_set(root, accept=()):
     stores = memory_set()
     stores.clock = Pausing()
-    return ProtectedSet(stores, Folder(root, ()), str(root), accept=accept, rows=ROWS)
+    return ProtectedSet(stores, FolderSource(root, ()), str(root), accept=accept, rows=ROWS)
 
 
 async def test_the_pause_doubles_while_the_same_number_is_missing(tmp_path, monkeypatch):

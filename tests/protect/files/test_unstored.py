@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing import intake, keeper
 from threefold.protect.files.watching import observer
 from threefold.protect.files.wiring.files_secrets import all_excluded, store_keys, withheld
@@ -73,7 +73,7 @@ async def test_no_key_of_a_store_is_stored(tmp_path: Path, folders: str, left_ou
         (tmp_path / "d[r]" / name).mkdir(exist_ok=True)
     (tmp_path / "d[r]/secrets/S1[1].key").symlink_to(tmp_path / "linked.key")
     secret, exclude = withheld(settings, files, tmp_path), all_excluded(settings, files, tmp_path)
-    source = Folder(tmp_path, exclude, withheld=secret, store_keys=store_keys(settings))
+    source = FolderSource(tmp_path, exclude, withheld=secret, store_keys=store_keys(settings))
     await store_folder(stores, tmp_path, source=source)
     assert set(await stored_contents(stores)) == {
         "offer",

@@ -9,10 +9,12 @@ import pytest
 
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.guard.knowledge import Knowledge
-from threefold.protect.production.standing import Server
-from threefold.protect.production.succession import Cause, Succession
+from threefold.protect.production.standing import DescribedServer
+from threefold.protect.production.succession import Succession, SuccessionCause
 
-SUCCESSION = Succession(1, Cause.RECOVERY, system=7, server="new", predecessor="first", at="2026-11-22T10:00:00Z")
+SUCCESSION = Succession(
+    1, SuccessionCause.RECOVERY, system=7, server="new", predecessor="first", at="2026-11-22T10:00:00Z"
+)
 REPLACED = Knowledge(system=7, timeline=2, epoch=5, chain=(SUCCESSION,), stores=("a", "b", "c"))
 
 
@@ -21,7 +23,7 @@ def test_only_entirely_other_stores_end_a_succession(tmp_path: Path, stores: tup
     folder = GuardFolder(tmp_path, "crm")
     folder.learn(REPLACED)
     known = folder.learn(replace(REPLACED, timeline=1, epoch=1, chain=(), stores=stores))
-    assert bool(known.deposed(Server(7, 1))) is is_deposed
+    assert bool(known.deposed(DescribedServer(7, 1))) is is_deposed
     assert folder.knowledge() == known
 
 
@@ -31,11 +33,11 @@ def test_a_succession_is_kept_when_later_reads_lack_it_or_find_it_damaged(tmp_pa
         folder = GuardFolder(tmp_path, name)
         folder.learn(first)
         for chain in ((), (Succession(1),)):
-            assert "was replaced" in folder.learn(replace(before, chain=chain)).deposed(Server(7, 1))
+            assert "was replaced" in folder.learn(replace(before, chain=chain)).deposed(DescribedServer(7, 1))
 
 
 def test_a_server_from_before_an_upgrade_goes_on_only_as_a_copy_that_was_not_replaced() -> None:
     upgraded = Knowledge(system=8, timeline=1, epoch=9)
-    assert "another database system" in upgraded.deposed(Server(7, 1))
-    assert not upgraded.deposed(Server(7, 1, met_production=True))
-    assert "was replaced" in replace(upgraded, chain=(SUCCESSION,)).deposed(Server(7, 1, met_production=True))
+    assert "another database system" in upgraded.deposed(DescribedServer(7, 1))
+    assert not upgraded.deposed(DescribedServer(7, 1, met_production=True))
+    assert "was replaced" in replace(upgraded, chain=(SUCCESSION,)).deposed(DescribedServer(7, 1, met_production=True))

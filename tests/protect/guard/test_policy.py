@@ -6,7 +6,7 @@ import pytest
 
 from threefold.protect.guard.policy import Policy, Reading
 from threefold.protect.primary.agent_links import WalSender
-from threefold.protect.production.standing import Server
+from threefold.protect.production.standing import DescribedServer
 
 
 @pytest.mark.parametrize(("lag_s", "limit_s", "after_s"), [(1, 30, 3), (5, 30, 48), (20, 30, None), (5, 5, None)])
@@ -17,7 +17,7 @@ def test_it_leaves_a_standby_that_keeps_up_within_the_limit(lag_s: int, limit_s:
         sender = WalSender("threefold", "streaming", "quorum", True, position, None, position, 1)
         if now == 200:
             policy.stands_in("threefold", now)
-        policy.observe(Reading(Server(1, 1), "ANY 1 (threefold)", 1000 * now, (), (sender,)), now, limit_s)
+        policy.observe(Reading(DescribedServer(1, 1), "ANY 1 (threefold)", 1000 * now, (), (sender,)), now, limit_s)
         if now >= 200 and left_after is None and policy.is_protected_again(now):
             left_after = now - 200
     assert left_after == after_s

@@ -14,7 +14,7 @@ from threefold.kernel.output.finding import Severity
 from threefold.postgres.replication.slots import reason_of
 from threefold.postgres.wal.timeline import lines_before, parse_history
 from threefold.protect.leader.continuity import (
-    Continuation,
+    LogContinuation,
     NewPart,
     continuation,
     history_mismatch,
@@ -34,14 +34,14 @@ THIRD = parse_history(3, b"1\t0/64\tx\n\n2\t0/C8\ty\n")
 @pytest.mark.parametrize(
     ("timeline", "end", "flushed", "history", "record", "expected"),
     [
-        (1, 100, 100, parse_history(1, None), None, Continuation(1, Lsn(100))),
+        (1, 100, 100, parse_history(1, None), None, LogContinuation(1, Lsn(100))),
         (1, 100, 99, parse_history(1, None), None, True),
-        (1, 100, 300, SECOND, None, Continuation(2, Lsn(100))),  # the fork is at the log's end
-        (1, 90, 300, SECOND, None, Continuation(1, Lsn(90))),  # the fork is after the log's end
-        (1, 110, 300, SECOND, None, Continuation(2, Lsn(100))),  # the fork is before the log's end, within a record
+        (1, 100, 300, SECOND, None, LogContinuation(2, Lsn(100))),  # the fork is at the log's end
+        (1, 90, 300, SECOND, None, LogContinuation(1, Lsn(90))),  # the fork is after the log's end
+        (1, 110, 300, SECOND, None, LogContinuation(2, Lsn(100))),  # the fork is before the log's end, within a record
         (1, 150, 300, SECOND, 120, True),  # complete records follow the fork
-        (1, 100, 300, THIRD, None, Continuation(2, Lsn(100))),
-        (2, 200, 300, THIRD, None, Continuation(3, Lsn(200))),
+        (1, 100, 300, THIRD, None, LogContinuation(2, Lsn(100))),
+        (2, 200, 300, THIRD, None, LogContinuation(3, Lsn(200))),
         (2, 200, 300, parse_history(1, None), None, True),
         (4, 200, 300, THIRD, None, True),
     ],
@@ -102,7 +102,7 @@ def test_the_recoverable_range_is_reported_with_its_command() -> None:
 
 
 def test_check_reports_whether_the_log_continues() -> None:
-    continues = finding(Continuation(1, Lsn(100)), "idle_timeout")
+    continues = finding(LogContinuation(1, Lsn(100)), "idle_timeout")
     assert continues.severity is Severity.OK
     assert "idle_timeout" in continues.text
     new_part = finding(NewPart("of a reason", lacks=True), "")

@@ -20,9 +20,9 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse
 from threefold.protect.leader import leader_loop, primary_connector, wal_receiver
 from threefold.protect.leader.candidacy import Candidate, Leadership
-from threefold.protect.leader.comparison import Comparison
+from threefold.protect.leader.comparison import LogComparison
 from threefold.protect.leader.continuity import NewPart
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import TakeoverTimeouts
 from threefold.protect.leader.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.epoch_leader import Leader
@@ -86,7 +86,7 @@ class _Setup:
         clock, codec = SystemClock(), Codec(_KEYRING, 7)
         scope = Scope(("S1", "S2"), codec, "0a" * 16)
         first = codec.encode(Header(ObjectKind.START, 1, 0, scope.writer, 1, Lsn(0), Lsn(0)), encode_start((), b""))
-        self.deployment = Deployment(
+        self.deployment = LeaderContext(
             self.stores, HealthBook(self.stores), _KEYRING, clock, self._report, "here", "here", Durability(None), dict
         )
         self.log = Log(_FORMAT, scope.stores, {"S3": "silent"}, dict.fromkeys(scope.stores, _FORMAT.incarnation))
@@ -99,7 +99,7 @@ class _Setup:
 
     def candidate(self, read_site: ReadActiveSite = _read_site) -> Candidate:
         no_link = cast("ReplicationLink", None)
-        comparison = Comparison(self.stores, self.log, _KEYRING, self.deployment.clock, no_link, "dsn")
+        comparison = LogComparison(self.stores, self.log, _KEYRING, self.deployment.clock, no_link, "dsn")
         gate = ProductionGate(self.deployment, PrimaryAddress("dsn", "slot"), chosen=False)
         return Candidate(self.deployment, self.log, no_link, comparison, _SITE, read_site, gate=gate)
 

@@ -20,7 +20,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.stream_messages import WalData
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch_leader import Leader
 from threefold.protect.leader.idleness import QUIET_S
 from threefold.protect.leader.log_init import Log
@@ -91,7 +91,7 @@ class _System:
         first = scope.codec.encode(Header(ObjectKind.START, 1, 0, scope.writer, 1), encode_start((), b""))
         for store in stores.values():
             store.objects[object_keys.slot_key(1, 0)] = first.body
-        deps = Deployment(
+        deps = LeaderContext(
             stores, HealthBook(stores), _KEYRING, SystemClock(), self._report, "", "", Durability(None), dict
         )
         self.leader = Leader(

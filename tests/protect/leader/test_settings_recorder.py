@@ -13,14 +13,14 @@ from tests.support.sites.recovery import CLOCK, KEYRING, three_stores
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.protect.leader import settings_recorder
-from threefold.protect.snapshot.server_record import Observed
+from threefold.protect.snapshot.server_record import ObservedConfiguration
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.vault.server_record import DOCUMENT_KIND, ServerRecord, from_document
 
 
-def observed(loaded: int, lsn: int, timeline: int = 1) -> Observed:
+def observed(loaded: int, lsn: int, timeline: int = 1) -> ObservedConfiguration:
     record = ServerRecord(role=str(loaded), loaded=datetime.fromtimestamp(loaded, UTC).isoformat())
-    return Observed(record, 7, timeline, Lsn(lsn))
+    return ObservedConfiguration(record, 7, timeline, Lsn(lsn))
 
 
 async def test_each_reload_is_stored_once_and_in_order(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -28,7 +28,7 @@ async def test_each_reload_is_stored_once_and_in_order(monkeypatch: pytest.Monke
     answers = [None, observed(20, 900, timeline=2), observed(20, 900), observed(10, 800)]
     events: list[str] = []
 
-    async def observe(_: str) -> Observed:
+    async def observe(_: str) -> ObservedConfiguration:
         if (answer := answers.pop(0)) is None:
             raise Unavailable("the primary does not answer")
         return answer

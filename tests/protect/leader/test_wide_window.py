@@ -19,7 +19,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.protocols import frames
 from threefold.postgres.replication.stream_messages import WalData
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import Epoch
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.stream import Durability
@@ -41,7 +41,7 @@ def _epoch(gate: FeatureGate, max_lag: float | None) -> Epoch:
     stores = {name: MemoryStore(name) for name in scope.stores}
     header = Header(ObjectKind.START, 1, 0, scope.writer, 1)
     first = scope.codec.encode(header, encode_start((), b"", window=WIDE_WINDOW))
-    deps = Deployment(
+    deps = LeaderContext(
         stores, HealthBook(stores), keyring, SystemClock(), print, "", "", Durability(max_lag), dict, gate=gate
     )
     log = Log(Format(7, keyring.key_id, "first"), scope.stores, {}, {})

@@ -15,7 +15,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.protect.production.open_fork import LAPSES_AFTER, OpenFork
 from threefold.protect.production.stored_fork import StoredFork
-from threefold.protect.production.succession import Cause, Succession
+from threefold.protect.production.succession import Succession, SuccessionCause
 from threefold.storage.stores.store import Unknown
 
 NOW = datetime(2026, 11, 22, tzinfo=UTC)
@@ -29,9 +29,9 @@ def test_a_fork_is_open_until_a_person_decides_or_the_copy_is_long_gone() -> Non
 
 
 def test_only_a_replacement_after_the_fork_decides_it() -> None:
-    assert not FORK.is_open((Succession(1, Cause.TAKE_OVER, part=1, end=500),), NOW)
-    assert FORK.is_open((Succession(1, Cause.RECOVERY, part=0, end=900),), NOW)
-    assert FORK.is_open((Succession(1, Cause.DIVERGENCE, part=1, end=900),), NOW)
+    assert not FORK.is_open((Succession(1, SuccessionCause.TAKE_OVER, part=1, end=500),), NOW)
+    assert FORK.is_open((Succession(1, SuccessionCause.RECOVERY, part=0, end=900),), NOW)
+    assert FORK.is_open((Succession(1, SuccessionCause.DIVERGENCE, part=1, end=900),), NOW)
 
 
 async def test_a_copy_withdraws_only_its_own_note_and_a_decision_covers_all_present_copies() -> None:

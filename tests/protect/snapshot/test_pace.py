@@ -15,7 +15,7 @@ from tests.support.sites.protect_process import site
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, until
 from threefold.kernel.clock import SystemClock
-from threefold.protect.snapshot.packing import Pace
+from threefold.protect.snapshot.packing import SnapshotPace
 from threefold.settings.sections.snapshot import SnapshotSection
 from threefold.storage.line.carrier import announce
 from threefold.storage.line.sharing import the_line
@@ -71,7 +71,7 @@ class _Link(TcpFlows):
         self.began, body = CLOCK.monotonic(), bytes(PACK_BYTES)
         stores = {name: _Store(name, self) for name in ("S1", "S2", "S3")}
         the_line().flows = self
-        async with Pace(CLOCK, rate).commits_first(enabled=enabled) as pace, Uploads(stores, CLOCK) as up:
+        async with SnapshotPace(CLOCK, rate).commits_first(enabled=enabled) as pace, Uploads(stores, CLOCK) as up:
             for number in range(packs):
                 await pace.put(up, f"packs/{number}", body)
             await pace.finish(up)
@@ -163,7 +163,7 @@ async def test_a_real_connection_is_measured_limited_and_released() -> None:
         address, sent = server.getsockname(), 0
         with socket.create_connection(address) as upload, socket.create_connection(address) as other:
             upload.setblocking(False)
-            async with Pace(CLOCK, 1e6).commits_first(), the_line().turn(store, PACK_BYTES) as transfer:
+            async with SnapshotPace(CLOCK, 1e6).commits_first(), the_line().turn(store, PACK_BYTES) as transfer:
                 announce(upload.fileno())
                 with suppress(BlockingIOError):
                     while True:

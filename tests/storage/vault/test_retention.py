@@ -12,7 +12,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.storage.vault.manifest import DamagedFile, Summary, snapshot_key
 from threefold.storage.vault.pack import pack_key
 from threefold.storage.vault.retention import RetentionPolicy, kept, window_begin
-from threefold.upkeep.prune.reachability import Survey, decide_prune
+from threefold.upkeep.prune.reachability import PruneSurvey, decide_prune
 
 T0 = datetime(2026, 11, 1, tzinfo=UTC)
 SEGMENT = 2**24
@@ -85,7 +85,7 @@ def test_prune_keeps_what_kept_snapshots_and_the_protocol_need(
     wal = {f"wal/{timeline:08x}/{number:010x}": {"S1": 1} for timeline in (1, 2) for number in range(end)}
     listed = {"packs": {key: {"S1": 1} for key in packs}, "wal": wal}
     listed["snapshots"] = {snapshot_key(name): {"S1": 1} for name in packs_of}
-    survey = Survey({each.id: each for each in found}, packs_of, unreadable, unusable, listed, epoch, SEGMENT)
+    survey = PruneSurvey({each.id: each for each in found}, packs_of, unreadable, unusable, listed, epoch, SEGMENT)
     verdict = decide_prune(survey, policy, now, fork_bytes=SEGMENT)
     stays = [each for each in found if snapshot_key(each.id) not in verdict.keys]
     usable = [each for each in found if each.id not in unusable]

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.protect.production.stored_chain import StoredChain
-from threefold.protect.production.succession import Cause, Succession
+from threefold.protect.production.succession import Succession, SuccessionCause
 from threefold.settings.components import Components, open_parts
 from threefold.settings.sections.sections import load
 from threefold.settings.stored_settings import put_settings, read_newest
@@ -39,7 +39,7 @@ async def _keys(store: ObjectStore) -> set[str]:
 async def _forge(parts: Components, system: int) -> None:
     """Add a succession, settings and a master key, which the site's master key makes authentic."""
     stores, keyring, clock = parts.stores, parts.keyring, parts.clock
-    succession = Succession(1, Cause.TAKE_OVER, system, "intruder", 2, "first", 1, host="intruder", choice=1)
+    succession = Succession(1, SuccessionCause.TAKE_OVER, system, "intruder", 2, "first", 1, host="intruder", choice=1)
     assert await StoredChain(stores, keyring, clock).put(succession)
 
     settings = (await read_newest(stores, keyring, parts.settings.system.name)).settings

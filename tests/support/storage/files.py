@@ -16,11 +16,11 @@ from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.files.reporting.condition import Condition
+from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.restoring.doubts import Doubts, doubts_of
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
-from threefold.protect.files.watching.observer import Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.set_stores import SetStores
@@ -40,9 +40,11 @@ def memory_set(name: str = "attachments", store=MemoryStore) -> SetStores:
 class Keeping:
     """A running keeper. Its errors are raised by the methods that wait."""
 
-    def __init__(self, protected: ProtectedSet, primary: Primary, keeper=Keeper, on_confirmed=lambda: None) -> None:
+    def __init__(
+        self, protected: ProtectedSet, primary: ObservedPrimary, keeper=Keeper, on_confirmed=lambda: None
+    ) -> None:
         self.primary = primary
-        self.keeper = keeper(protected, primary, Condition(protected.location), on_confirmed)
+        self.keeper = keeper(protected, primary, SetObservations(protected.location), on_confirmed)
         self.task = asyncio.create_task(self.keeper.run())
 
     @property
@@ -80,11 +82,11 @@ class Keeping:
 
 @asynccontextmanager
 async def keeping(
-    stores: SetStores, root: Path, primary: Primary | None = None, *, exclude=(), source=None, **options
+    stores: SetStores, root: Path, primary: ObservedPrimary | None = None, *, exclude=(), source=None, **options
 ) -> AsyncIterator[Keeping]:
     """Enters when everything is stored. ``options``: of `ProtectedSet`."""
-    protected = ProtectedSet(stores.another(), source or Folder(root, exclude), str(root), **options)
-    running = Keeping(protected, primary or Primary(stores.clock, 0, 1, (), 1000))
+    protected = ProtectedSet(stores.another(), source or FolderSource(root, exclude), str(root), **options)
+    running = Keeping(protected, primary or ObservedPrimary(stores.clock, 0, 1, (), 1000))
     try:
         await running.idle()
         yield running
@@ -92,7 +94,7 @@ async def keeping(
         await running.stop()
 
 
-async def store_folder(stores: SetStores, root: Path, primary: Primary | None = None, **options) -> Moment:
+async def store_folder(stores: SetStores, root: Path, primary: ObservedPrimary | None = None, **options) -> Moment:
     """Stores the folder as it is now. Returns the target of a recovery to the end of the log."""
     async with keeping(stores, root, primary, **options) as running:
         return replace(await running.commit(), at=None)

@@ -21,7 +21,7 @@ from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
 from threefold.protect.primary.agent_links import STAND_IN, WalSender
 from threefold.protect.primary.commit_rules import parse_standby_names
-from threefold.protect.production.standing import Server
+from threefold.protect.production.standing import DescribedServer
 from threefold.storage.stores.store import Unknown
 
 SYSTEM, TIMELINE = 7, 1
@@ -119,7 +119,7 @@ class ModelPrimary:
             if each
         )
         return Reading(
-            Server(SYSTEM, TIMELINE),
+            DescribedServer(SYSTEM, TIMELINE),
             self.names,
             self.wal_end,
             tuple(map(str, reversed(self.waiting))),

@@ -12,7 +12,7 @@ from threefold.storage.quorum.parts import line_of
 from threefold.storage.vault.copy_records import CopyRecords, Pin
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
-from threefold.upkeep.prune.reachability import Survey, decide_prune, deletable_now
+from threefold.upkeep.prune.reachability import PruneSurvey, decide_prune, deletable_now
 from threefold.upkeep.prune.survey import _unusable
 
 SIZE = 2**24
@@ -30,7 +30,7 @@ def survey(*snapshots, newest):
     wal = {segment_key(line_of(part, 1), number): {"S1": 1} for part in range(newest + 1) for number in range(10)}
     listed = {"packs": {}, "wal": wal, "snapshots": {snapshot_key(each.id): {"S1": 1} for each in snapshots}}
     packs = {each.id: frozenset() for each in snapshots}
-    return Survey({each.id: each for each in snapshots}, packs, [], {}, listed, Lsn(9 * SIZE), SIZE, newest)
+    return PruneSurvey({each.id: each for each in snapshots}, packs, [], {}, listed, Lsn(9 * SIZE), SIZE, newest)
 
 
 def segments(keys, part):

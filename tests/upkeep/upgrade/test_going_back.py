@@ -9,16 +9,20 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from tests.support.sites.protect_process import site
 from threefold.protect.leader import production_choice
-from threefold.protect.production.standing import Role, Server, Standing
+from threefold.protect.production.standing import DescribedServer, ProductionRole, Standing
 from threefold.protect.production.succession import next_choice
 
 
 @pytest.mark.parametrize(
     ("role", "is_chosen", "is_missing"),
-    [(Role.REPLACED, False, True), (Role.REPLACED, True, False), (Role.PRODUCTION, False, False)],
+    [
+        (ProductionRole.REPLACED, False, True),
+        (ProductionRole.REPLACED, True, False),
+        (ProductionRole.PRODUCTION, False, False),
+    ],
 )
 async def test_accept_can_name_the_take_over_for_which_it_waits(monkeypatch, role, is_chosen, is_missing) -> None:
-    server = Server(1, 1, chosen_for=frozenset([next_choice(())] if is_chosen else []))
+    server = DescribedServer(1, 1, chosen_for=frozenset([next_choice(())] if is_chosen else []))
     judgement = Mock(standing=Standing(role), server=server, chain=())
     monkeypatch.setattr(production_choice, "judge_active_primary", AsyncMock(return_value=judgement))
     monkeypatch.setattr(production_choice, "deployment_of", lambda _: Mock(up_has_started=False))

@@ -28,7 +28,7 @@ from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.words import plural, sentence, shown_path, size
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.protect.files.restoring import browse
-from threefold.protect.files.restoring.browse import Entry, SetSummary, full_name, milliseconds
+from threefold.protect.files.restoring.browse import BrowsedEntry, SetSummary, full_name, milliseconds
 from threefold.protect.files.restoring.doubts import Doubts, doubts_of
 from threefold.protect.files.restoring.in_place import folders_above
 from threefold.protect.files.restoring.restore import Existing, restore_files
@@ -82,7 +82,7 @@ def _folder_view(catalogue: Catalogue, path: bytes, at: datetime | None, *, only
     return facts, [_Lines([Segment("".join(map(_line, entries)))]), _verbatim(f"{where}: {total}.")]
 
 
-def _entry_facts(entry: Entry) -> dict[str, Any]:
+def _entry_facts(entry: BrowsedEntry) -> dict[str, Any]:
     return {
         "path": entry.name,
         "kind": entry.kind.name.lower(),
@@ -93,7 +93,7 @@ def _entry_facts(entry: Entry) -> dict[str, Any]:
     }
 
 
-def _line(entry: Entry) -> str:
+def _line(entry: BrowsedEntry) -> str:
     name = entry.name + {Kind.FOLDER: "/", Kind.LINK: " (link)"}.get(entry.kind, "")
     return f"{moment(entry.changed)}  {size(entry.size):>8}  {'deleted' if entry.deleted else '':7}  {name}\n"
 

@@ -36,7 +36,7 @@ from threefold.kernel.report import log_event
 from threefold.protect.leader.agent_process import AgentProgram, keep_agent
 from threefold.protect.leader.background import StartTask, background_tasks
 from threefold.protect.leader.comparison import FormerSystem
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.production_choice import judge_after_failure, with_way_back
 from threefold.protect.leader.run import protect as protect_until
 from threefold.protect.leader.site_paths import spool_of
@@ -114,9 +114,9 @@ def _desk_feeder(parts: Components, feed: LeaderFeed, config: Path) -> DeskFeede
 
 def _deployment(
     found: Settings, parts: Components, feed: LeaderFeed, lag: float | None, snapshot: tuple[str, ...]
-) -> Deployment:
+) -> LeaderContext:
     named = named_stores(found)
-    return Deployment(
+    return LeaderContext(
         stores=parts.stores,
         health=parts.health,
         keyring=parts.keyring,

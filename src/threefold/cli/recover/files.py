@@ -29,7 +29,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.protect.applications.known_applications import may_lack_files
 from threefold.protect.files.later.outline import outline_of_large_set
-from threefold.protect.files.restoring.hold import Hold, hold_file, read_hold, restored_to, write_hold
+from threefold.protect.files.restoring.hold import RestoreHold, hold_file, read_hold, restored_to, write_hold
 from threefold.protect.files.restoring.result import unstored_lines
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.protect.primary.commit_rules import wanted_standby_names
@@ -272,7 +272,7 @@ def hold_sets(settings: Settings, warn: Callable[[str], None], data_dir: Path, t
         file = hold_file(settings.folder, settings.system.name, name)
         try:
             if path.startswith("/"):
-                write_hold(file, Hold(name, path, timeline, str(data_dir.resolve())))
+                write_hold(file, RestoreHold(name, path, timeline, str(data_dir.resolve())))
         except OSError as error:
             warn(f"cannot write {file} ({error.strerror}): start no files agent until {path} has the recovered files")
 

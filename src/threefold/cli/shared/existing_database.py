@@ -27,13 +27,13 @@ from threefold.protect.guard.guard_process import guard_pid
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import REMOVE_HOOK, drop_slot
-from threefold.protect.production.standing import Role
+from threefold.protect.production.standing import ProductionRole
 from threefold.settings.components import primary_of
 from threefold.settings.home import Home
 
-_NOT_PRODUCTION: dict[Role | None, str] = {
-    Role.COPY: "This database is a copy. Threefold's folder here still has production's keys.",
-    Role.REPLACED: "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]\n"
+_NOT_PRODUCTION: dict[ProductionRole | None, str] = {
+    ProductionRole.COPY: "This database is a copy. Threefold's folder here still has production's keys.",
+    ProductionRole.REPLACED: "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]\n"
     "Keep the application stopped, copy what you need, and stop this PostgreSQL.",
 }
 

@@ -29,7 +29,7 @@ from threefold.protect.leader.production_choice import naming_successor, require
 from threefold.protect.production.judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
-from threefold.protect.snapshot.packing import Pace
+from threefold.protect.snapshot.packing import SnapshotPace
 from threefold.protect.snapshot.parent import Incremental
 from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
 from threefold.protect.snapshot.server_link import ServerLink, StandbyUnavailable, ViaStandby, standby_errors
@@ -78,7 +78,7 @@ async def _take(given: SnapshotOptions, pin: Callable[[Components, str], Awaitab
             )
         # All connections to the primary go to one server.
         dsn = await primary_dsn(active_site.primary.dsn, system_id=leader.system_identifier, timeline=leader.timeline)
-        pace = Pace(parts.clock, rate, read_rate)
+        pace = SnapshotPace(parts.clock, rate, read_rate)
         async with await _connect(dsn) as primary, pace.commits_first(enabled=limits.commits_first):
             await require_production(parts, "take a snapshot")
             try:
@@ -141,7 +141,7 @@ class _Job:
     primary: ReplicationLink
     primary_dsn: str
     progress: Progress
-    pace: Pace
+    pace: SnapshotPace
 
     async def from_standby(self, active: str) -> SnapshotInfo | None:
         """Take the snapshot from the standby at the other site. Returns None if the primary has to be read."""

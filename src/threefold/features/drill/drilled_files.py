@@ -23,7 +23,7 @@ from threefold.protect.files.restoring.doubts import gap_notes
 from threefold.protect.files.restoring.restore import restore_files
 from threefold.protect.files.rows.queries import has_tables
 from threefold.protect.files.rows.referenced_set import ReferencedSet
-from threefold.protect.files.rows.references import Findings, Folder, check_references
+from threefold.protect.files.rows.references import Findings, ReferencedFolder, check_references
 from threefold.protect.files.sources.holes import FileNamer, space_of
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
@@ -116,7 +116,7 @@ class DrilledFiles:
             return DrillCheck(name, None, "the set has no `references` in [[files]]") if needs_query else None
         databases = await _databases_of(each, copy)
         self.log.step("check-files", f"comparing the files of {each.name} with their rows", unit="files")
-        found, folder = Findings(), Folder(target, each.source)
+        found, folder = Findings(), ReferencedFolder(target, each.source)
         for database in databases:
             async with copy.session(database) as connection:
                 await connection.execute(_SEARCH_PATH)

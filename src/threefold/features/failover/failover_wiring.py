@@ -44,7 +44,7 @@ from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
-from threefold.protect.snapshot.packing import Pace
+from threefold.protect.snapshot.packing import SnapshotPace
 from threefold.protect.snapshot.run import take_snapshot
 from threefold.protect.snapshot.server_record import record_server
 from threefold.protect.snapshot.settled import until_settled
@@ -196,7 +196,9 @@ def switch_operations(
         limits = parts.settings.snapshot
         async with (
             await ReplicationLink.connect(dsn, application_name="threefold snapshot") as link,
-            Pace(parts.clock, limits.rate, limits.read_rate).commits_first(enabled=limits.commits_first) as pace,
+            SnapshotPace(parts.clock, limits.rate, limits.read_rate).commits_first(
+                enabled=limits.commits_first
+            ) as pace,
         ):
             identity, leader = await link.identify(), await read_leader(parts.stores, parts.keyring)
             taken = await take_snapshot(

@@ -33,7 +33,7 @@ from threefold.protect.files.restoring.result import unstored_lines
 from threefold.protect.files.restoring.room import free_bytes
 from threefold.protect.files.restoring.sweep import (
     ENTRIES_AT_ONCE,
-    Entry,
+    CopyEntry,
     entries_at,
     entries_below,
     find_surplus,
@@ -345,7 +345,7 @@ class FilesCopy:
         self,
         catalogue: Catalogue,
         moment: Moment,
-        entries: Iterator[Entry],
+        entries: Iterator[CopyEntry],
         chosen: Iterable[Version],
         *,
         first: bool = False,

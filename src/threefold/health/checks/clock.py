@@ -9,7 +9,7 @@ from threefold.kernel.clock import Clock, suspended_s
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import duration
 from threefold.settings.sections.sections import Settings
-from threefold.upkeep.prune.store_clocks import MAX_DIFFERENCE_S, SYNCHRONIZE, Comparison, compare_clocks
+from threefold.upkeep.prune.store_clocks import MAX_DIFFERENCE_S, SYNCHRONIZE, ClockComparison, compare_clocks
 
 KIND: Final = "clock"
 _COMPARE_EVERY_S: Final = 86400.0
@@ -24,7 +24,7 @@ class ClockCheck:
     def __init__(self, settings: Settings, clock: Clock) -> None:
         self._settings = settings
         self._clock = clock
-        self._comparison = Comparison({}, frozenset())
+        self._comparison = ClockComparison({}, frozenset())
         self._compare_at = -inf
         self._jumped_at = -inf
         self._seen_boot = self._trusted_boot = self._boot_time()
@@ -51,7 +51,7 @@ class ClockCheck:
         return self._clock.now().timestamp() - self._clock.monotonic() - suspended_s()
 
 
-def _findings(comparison: Comparison, jumped_s: float) -> list[Finding]:
+def _findings(comparison: ClockComparison, jumped_s: float) -> list[Finding]:
     """Blame this machine's clock, or else those of single stores."""
     if comparison.is_wrong:
         return [Finding(KIND, Severity.WARNING, comparison.text, SYNCHRONIZE, _REFUSAL, subject=KIND)]

@@ -31,7 +31,14 @@ from threefold.protect.applications.acceptance import accept_hint, is_accepted, 
 from threefold.protect.applications.database_pattern import is_pattern
 from threefold.protect.files.rows.findings import RowSource
 from threefold.protect.files.rows.queries import databases_of
-from threefold.protect.files.rows.references import Connection, Fault, Folder, check_references, normalised, read_only
+from threefold.protect.files.rows.references import (
+    Connection,
+    ReferencedFolder,
+    ReferenceFault,
+    check_references,
+    normalised,
+    read_only,
+)
 from threefold.protect.files.sources.mounts import is_volume, remote_file_system
 from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.watching.watch_limit import watch_limit
@@ -289,7 +296,7 @@ async def check_query(
 
     With ``root``, also look there for the files that the query's first rows refer to.
     """
-    title, folder = f"references of {name}", None if root is None else Folder(root, follow=follow)
+    title, folder = f"references of {name}", None if root is None else ReferencedFolder(root, follow=follow)
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:
@@ -331,7 +338,9 @@ async def check_query(
         )
 
 
-async def _run_query(link: Connection, name: str, query: str, folder: Folder | None) -> tuple[Severity, str, str]:
+async def _run_query(
+    link: Connection, name: str, query: str, folder: ReferencedFolder | None
+) -> tuple[Severity, str, str]:
     """Run a set's reference query, and return the severity, the cause and the remedy of its finding.
 
     With a ``folder``, the files of the first rows are looked for in it.
@@ -345,7 +354,7 @@ async def _run_query(link: Connection, name: str, query: str, folder: Folder | N
     if not found.faults:
         return Severity.OK, cause, ""
     remedy = "correct `path` or `references` in [[files]], or restore these files: a drill fails without them"
-    if Fault.OUTSIDE in found.faults:
+    if ReferenceFault.OUTSIDE in found.faults:
         remedy = f"if these files are behind a link, add it to `follow` in [[files]]; otherwise {remedy}"
     return Severity.WARNING, f"{cause}: {', '.join(found.examples)}", remedy
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from threefold.protect.files.rows.references import Folder
+from threefold.protect.files.rows.references import ReferencedFolder
 from threefold.protect.files.sources import folder as folders
 
 _MAX_EXAMPLES: Final = 3
@@ -66,8 +66,8 @@ def survey(
     if not stat.S_ISDIR((info := root.stat()).st_mode):
         _add_file(found, base, b".", info)
         return found
-    followed = set(filter(Folder(root, follow=tuple(follow)).follows, map(os.fsencode, follow)))
-    stored = folders.Folder(root, follow=follow, others=others)  # it judges each link as the agent does
+    followed = set(filter(ReferencedFolder(root, follow=tuple(follow)).follows, map(os.fsencode, follow)))
+    stored = folders.FolderSource(root, follow=follow, others=others)  # it judges each link as the agent does
     todo = [b""]
     while todo and found.complete:
         folder = todo.pop()
@@ -93,7 +93,9 @@ def survey(
     return found
 
 
-def _add_entry(found: Survey, stored: folders.Folder, path: bytes, entry: os.DirEntry[bytes], *, follow: bool) -> bool:
+def _add_entry(
+    found: Survey, stored: folders.FolderSource, path: bytes, entry: os.DirEntry[bytes], *, follow: bool
+) -> bool:
     """Add one entry of a folder to the survey, and return whether it is a folder that has to be walked too."""
     try:
         info = entry.stat(follow_symlinks=follow)

@@ -18,8 +18,8 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.leader.admission import Barred, current_heirs, find_bar
-from threefold.protect.leader.comparison import Comparison, HeldBack, compare
-from threefold.protect.leader.continuity import Continuation, NewPart
+from threefold.protect.leader.comparison import HeldBack, LogComparison, compare
+from threefold.protect.leader.continuity import LogContinuation, NewPart
 from threefold.protect.leader.log_init import is_uninitialised, open_or_create_log
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import judge_primary
@@ -140,7 +140,7 @@ def _of_failed_read(error: ThreefoldError) -> Finding:
     return Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject=_NAME)
 
 
-def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Finding:
+def finding(decision: LogContinuation | NewPart | None, lost_slot: str) -> Finding:
     """Turn the result of comparing the primary with the log into a finding.
 
     ``decision`` is None if there is no log yet. ``lost_slot`` says why the primary has invalidated our replication
@@ -149,7 +149,7 @@ def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Finding:
     slot = f"; the replication slot was lost ({lost_slot}), and protect creates it again" if lost_slot else ""
     if decision is None:
         return Finding("log", Severity.OK, "the stores hold no log yet: protect begins one", subject=_NAME)
-    if isinstance(decision, Continuation):
+    if isinstance(decision, LogContinuation):
         return Finding("log", Severity.OK, f"the primary continues the log at {decision.at}{slot}", subject=_NAME)
     lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
     cause = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
@@ -167,7 +167,7 @@ async def _decide(
     *,
     switch: int = 0,
     on_rollbacks: Callable[[Mapping[str, str]], None] = lambda _: None,
-) -> tuple[Continuation | NewPart | None, str]:
+) -> tuple[LogContinuation | NewPart | None, str]:
     """Compare the primary with the log as `threefold protect` would, without writing anything.
 
     Returns the decision, which is None without a log, and the value for `LogCheck.caught_up`. Raises Barred if a
@@ -190,7 +190,7 @@ async def _decide(
             membership=log.membership,
             primary_resends=True,
         )
-        comparison = Comparison(stores, log, keyring, clock, link, primary.dsn, gate=gate)
+        comparison = LogComparison(stores, log, keyring, clock, link, primary.dsn, gate=gate)
         decision = await compare(driver, scope, comparison)
         found = comparison.found
         heirs = tuple(each for each in current_heirs(found) if each.switch >= switch) if found else ()

@@ -62,7 +62,7 @@ from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import too_few_stores
 from threefold.protect.production.open_fork import OpenFork
-from threefold.protect.production.standing import Role, Standing
+from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.erased_stores import read_contents
@@ -400,7 +400,7 @@ class _Queries:
             parts = replace(self._parts, all_stores=answering)
             is_up = isinstance(primary, PrimaryAnswer)
             seen = await read_despite(too_few_stores(), parts, dsn) if is_up else StandingSeen()
-        if seen.standing in {Standing(Role.PRODUCTION), Standing(Role.COPY)}:
+        if seen.standing in {Standing(ProductionRole.PRODUCTION), Standing(ProductionRole.COPY)}:
             fork = self._memory.recent.get("fork", self._read_fork, lambda found: not isinstance(found, ThreefoldError))
             return with_open_fork(seen, await self._before_deadline(fork, too_few_stores()), self._settings)
         return or_remembered(await with_only_here(seen, self._parts, dsn), self._settings)

@@ -15,9 +15,9 @@ from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.leader.production_choice import judge_despite, open_fork_hint, standing_reason
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import judge_primary
-from threefold.protect.production.life import Postmaster, leads_for
+from threefold.protect.production.life import RunningPrimary, leads_for
 from threefold.protect.production.open_fork import OpenFork
-from threefold.protect.production.standing import Role, Standing
+from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.lost_commits import LossCount
 from threefold.settings.components import Components, primary_of
@@ -33,8 +33,8 @@ async def read_standing(
     if isinstance(answer, ThreefoldError) or answer.state.in_recovery:
         return StandingSeen()
     streams = any(each.ours for each in answer.state.senders)
-    if leader is not None and leads_for(leader, Postmaster(answer.started, streams)):
-        return StandingSeen(Standing(Role.PRODUCTION))
+    if leader is not None and leads_for(leader, RunningPrimary(answer.started, streams)):
+        return StandingSeen(Standing(ProductionRole.PRODUCTION))
     try:
         judgement = await judge_primary(primary_of(parts.settings, dsn), parts.stores, parts.keyring, parts.clock)
     except ThreefoldError as error:
@@ -43,7 +43,7 @@ async def read_standing(
     if standing.needs_person:
         reason = standing_reason(standing, judgement.leader, parts.settings, is_other_system=judgement.is_other_system)
         return StandingSeen(standing, (reason,))
-    return StandingSeen(None if judgement.contested and standing.role is Role.PRODUCTION else standing)
+    return StandingSeen(None if judgement.contested and standing.role is ProductionRole.PRODUCTION else standing)
 
 
 async def read_despite(obstacle: ThreefoldError, parts: Components, dsn: str) -> StandingSeen:
@@ -73,7 +73,7 @@ def with_open_fork(seen: StandingSeen, fork: OpenFork | ThreefoldError | None, s
     seen = replace(seen, knows_fork=True)
     if fork is None:
         return seen
-    if seen.standing == Standing(Role.COPY):
+    if seen.standing == Standing(ProductionRole.COPY):
         is_own = fork.copy == guard_files(settings).copy_id()
         return replace(seen, reasons=(*seen.reasons, original_reason(fork))) if is_own else seen
     return replace(seen, open_fork=fork, fork_hint=open_fork_hint(settings))
@@ -81,7 +81,7 @@ def with_open_fork(seen: StandingSeen, fork: OpenFork | ThreefoldError | None, s
 
 async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> StandingSeen:
     """Add to the standing of a replaced primary which commits exist only there."""
-    if seen.standing is None or seen.standing.role is not Role.REPLACED:
+    if seen.standing is None or seen.standing.role is not ProductionRole.REPLACED:
         return seen
     count = await _count(primary_of(parts.settings, dsn), seen, parts)
     return replace(seen, only_here=count, reasons=(*seen.reasons, only_here_reason(count, seen.obstacle)))

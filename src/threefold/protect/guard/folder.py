@@ -24,7 +24,7 @@ from typing import Any, Final, Literal
 
 from threefold.kernel.disk.spare_files import SpareFiles
 from threefold.protect.guard.knowledge import Knowledge
-from threefold.protect.production.standing import Role
+from threefold.protect.production.standing import ProductionRole
 from threefold.protect.production.succession import succession_from
 
 DETACHED: Final = "THREEFOLD_GUARD_DETACHED"  # in the environment of a guard that no supervisor has started
@@ -96,22 +96,22 @@ class GuardFolder:
         """Return whether the guard with this process id has saved this version. Earlier releases save none."""
         return bool(_read(self._version) == {"pid": pid, "version": version})
 
-    def role(self) -> Role | None:
+    def role(self) -> ProductionRole | None:
         """Return whether the primary was last judged to be a copy or replaced, for times when it does not answer."""
         saved = self._saved_role().get("role")
-        return next((each for each in Role if each == saved), None)
+        return next((each for each in ProductionRole if each == saved), None)
 
     def site_of_copy(self) -> tuple[str, int] | None:
         """Return the site and the switch that were active when the primary was judged a copy, or None if it is none."""
         saved = self._saved_role()
-        return (saved["site"], saved["switch"]) if saved.get("role") == Role.COPY else None
+        return (saved["site"], saved["switch"]) if saved.get("role") == ProductionRole.COPY else None
 
     def copy_id(self) -> str:
         """Return the id that tells this copy from others of the same image, or "" if the primary is no copy."""
         saved = self._saved_role()
-        return str(saved.get("id", "")) if saved.get("role") == Role.COPY else ""
+        return str(saved.get("id", "")) if saved.get("role") == ProductionRole.COPY else ""
 
-    def keep_role(self, role: Role | None, site: str, switch: int, new_id: str) -> None:
+    def keep_role(self, role: ProductionRole | None, site: str, switch: int, new_id: str) -> None:
         """Save the role of a primary that is a copy or replaced, with a random id. None deletes the saved role."""
         if role is None:
             self._spares.remove(self.role_file)

@@ -10,7 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from threefold.protect.production.standing import LogHead, Role, Server, Standing, explanation, standing_of
+from threefold.protect.production.standing import (
+    DescribedServer,
+    LogHead,
+    ProductionRole,
+    Standing,
+    explanation,
+    standing_of,
+)
 from threefold.protect.production.succession import Chain, Succession, completed
 
 
@@ -68,7 +75,7 @@ class Knowledge:
         """Decide whether this knowledge is known to come from none of these stores."""
         return bool(self.stores and stores) and set(self.stores).isdisjoint(stores)
 
-    def standing(self, server: Server) -> Standing:
+    def standing(self, server: DescribedServer) -> Standing:
         """Judge a server by this knowledge."""
         # An earlier build stores no succession when it leads for a recovered server. Only the timeline shows that.
         chain = self.successions
@@ -77,7 +84,7 @@ class Knowledge:
         log = LogHead(self.system, self.part, self.timeline, self.epoch, server=log_server)
         return standing_of(server, chain, log)
 
-    def deposed(self, server: Server) -> str:
+    def deposed(self, server: DescribedServer) -> str:
         """Return why the guard must not confirm commits for this server, or "" if nothing speaks against it."""
         standing = self.standing(server)
         if standing.by is not None:
@@ -88,11 +95,11 @@ class Knowledge:
             return "the server is another database system than the protected one"
         if standing.guard_confirms:
             return ""
-        if self.switch and standing == Standing(Role.REPLACED):
+        if self.switch and standing == Standing(ProductionRole.REPLACED):
             return f"site {self.site} has taken over from this primary"
         return explanation(standing)
 
-    def refusal(self, server: Server, *, asked: bool) -> str:
+    def refusal(self, server: DescribedServer, *, asked: bool) -> str:
         """Return why the guard must not stand in for this server, or "" if it may.
 
         ``asked`` means that a person has decided to go on, so that the limit need not be recorded in the stores. A copy

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.agent_links import WalSender
 from threefold.protect.primary.commit_rules import our_standbys, parse_standby_names
-from threefold.protect.production.standing import Server
+from threefold.protect.production.standing import DescribedServer
 
 RESUME_S: Final = 1.0  # replaces max_wait once it is decided that work goes on
 _TROUBLE_S: Final = 1.5  # a longer wait or absence is no part of normal work
@@ -43,7 +43,7 @@ class Reading:
     replication slot.
     """
 
-    server: Server
+    server: DescribedServer
     standby_names: str
     wal_end: int
     waiting: tuple[str, ...]

@@ -26,7 +26,7 @@ from threefold.postgres.text_loader import with_text
 from threefold.protect.guard.policy import Reading
 from threefold.protect.primary.agent_links import STAND_IN, WalSender
 from threefold.protect.production.server_marks import ServerMarks, identify_server
-from threefold.protect.production.standing import Server
+from threefold.protect.production.standing import DescribedServer
 
 _TIMEOUT_S: Final = 5.0
 _SENDER_TIMEOUT: Final = "-c wal_sender_timeout=10s"  # a frozen guard must not keep the place of a real standby
@@ -70,7 +70,7 @@ class Session:
         self._reading = _READING.format(slot=literal(slot), in_the_way=maintenance.IN_THE_WAY)
         self._name = name
         self._marks = ServerMarks(slot)
-        self._server = Server(0, 0)
+        self._server = DescribedServer(0, 0)
 
     @classmethod
     async def open(cls, dsn: str, slot: str, name: str) -> Self:
@@ -181,7 +181,7 @@ class Session:
             raise Unavailable("the server is in recovery: it takes no writes")
         if not row["sees"]:
             raise BadInput("the role cannot see which commits wait", hint="grant it pg_monitor: `threefold check`")
-        self._server = Server(row["system"] % 2**64, int(row["timeline"], 16))
+        self._server = DescribedServer(row["system"] % 2**64, int(row["timeline"], 16))
         if self._server.timeline > 1:  # only a replication connection may read the history file
             opening = ReplicationLink.connect(self._dsn, application_name=_ORIGIN_SESSION, connect_timeout_s=_TIMEOUT_S)
             async with await opening as link:

@@ -28,7 +28,7 @@ from threefold.protect.guard.folder import GoingOn, GuardFolder, Period
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import RESUME_S, Policy, Reading, StandIn
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, HELD_GUARD_SESSION
-from threefold.protect.production.standing import Role
+from threefold.protect.production.standing import ProductionRole
 from threefold.storage.quorum.period_keys import period_key
 
 _CALM_POLL_S: Final = 1.0
@@ -142,7 +142,7 @@ class Guard:
         self._address = ""  # the DSN with which that session was opened
         self._connected_at = 0.0
         self._deposed = ""  # why the server of that session must not confirm commits
-        self._is_copy = folder.role() is Role.COPY
+        self._is_copy = folder.role() is ProductionRole.COPY
         self._links: list[Link] = []
         self._policy = Policy()
         self._knowledge = self._stored = folder.knowledge() or Knowledge()

@@ -20,8 +20,8 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
-from threefold.protect.leader.continuity import Continuation, NewPart
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.continuity import LogContinuation, NewPart
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.store_writes import StoreWrites
@@ -58,7 +58,7 @@ class Admission:
     ``switch`` is the number of the switch that made the site active; heirs of other switches are ignored.
     """
 
-    def __init__(self, deps: Deployment, switch: int) -> None:
+    def __init__(self, deps: LeaderContext, switch: int) -> None:
         self._deps = deps
         self._switch = switch
         # Fences up to this epoch are overruled. It is None until the next check has found the existing fences.
@@ -67,7 +67,7 @@ class Admission:
         self.expects_promotion = False  # at the last check, a catch-up had fenced the log for a replica
         self._wait: tuple[Heir, float] | None = None  # the heir that is not ready, and when the wait began
 
-    async def check(self, found: LogState, link: ReplicationLink, decision: Continuation | NewPart) -> Heirs:
+    async def check(self, found: LogState, link: ReplicationLink, decision: LogContinuation | NewPart) -> Heirs:
         """Check that no catch-up bars the primary, and return the heirs that the new slot 0 has to repeat.
 
         ``found`` is the log, ``link`` the connection to the primary, and ``decision`` the result of comparing the two.
@@ -110,7 +110,7 @@ class Admission:
 
 
 async def find_bar(
-    heirs: Heirs, found: LogState, link: ReplicationLink, decision: Continuation | NewPart
+    heirs: Heirs, found: LogState, link: ReplicationLink, decision: LogContinuation | NewPart
 ) -> tuple[Heir, Barred] | None:
     """Return the heir that forbids an epoch for the primary at ``link``, with the error to show the operator.
 
@@ -175,7 +175,7 @@ async def _started(link: ReplicationLink, timeline: int) -> str:
     return str(row["started"])
 
 
-async def wait_for_catch_up(deps: Deployment, log: int, after: int) -> tuple[bool, bool]:
+async def wait_for_catch_up(deps: LeaderContext, log: int, after: int) -> tuple[bool, bool]:
     """Find out whether a catch-up has fenced this server, and give the catch-up time to create its slot 0.
 
     Returns two answers: whether a catch-up has claimed an epoch above ``after``, and whether its claim is the highest
@@ -200,7 +200,7 @@ class BarredBeacon:
     It continues the newest beacon in the stores, unless another server writes that beacon.
     """
 
-    def __init__(self, deps: Deployment) -> None:
+    def __init__(self, deps: LeaderContext) -> None:
         """Start without a reason why commits wait. No beacon is written yet."""
         self._deps = deps
         self._reason = ""

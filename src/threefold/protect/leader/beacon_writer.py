@@ -24,7 +24,7 @@ from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import WAITING_S, Epoch
 from threefold.protect.leader.idleness import Idleness, SparedBeacon, is_well
 from threefold.protect.leader.part_snapshot import PartSnapshot
@@ -56,7 +56,7 @@ _REGISTRY_TIMEOUT_S = 2.0
 class LogDelay:
     """Gives the leader's beacon its state, its reason and its report about the line, during one epoch."""
 
-    def __init__(self, deps: Deployment, epoch: Epoch) -> None:
+    def __init__(self, deps: LeaderContext, epoch: Epoch) -> None:
         self._deps = deps
         self._epoch = epoch
         self._was_full = False
@@ -139,7 +139,7 @@ class LeaderBeacon:
     """Builds the leader's status and writes it to the stores as the beacon, for the duration of one epoch."""
 
     def __init__(
-        self, deps: Deployment, epoch: Epoch, active: ActiveSite, voters: Voters, watch: PrimaryWatch | None
+        self, deps: LeaderContext, epoch: Epoch, active: ActiveSite, voters: Voters, watch: PrimaryWatch | None
     ) -> None:
         """Collect the parts of the leader from which its status is built. No beacon is written yet."""
         self._deps = deps

@@ -48,13 +48,13 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_no, segment_start
 from threefold.postgres.wal.timeline import begins_at, fork_point, parse_history
 from threefold.protect.leader.admission import Admission
-from threefold.protect.leader.comparison import Comparison, compare, history_file, same_lineage, wal_of_primary
-from threefold.protect.leader.continuity import Continuation, NewPart
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.comparison import LogComparison, compare, history_file, same_lineage, wal_of_primary
+from threefold.protect.leader.continuity import LogContinuation, NewPart
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.log_init import Log, revoke
 from threefold.protect.leader.production_gate import ComparedLog, ProductionGate
 from threefold.protect.primary.active_site import ActiveSite, ReadActiveSite, SiteChangedError
-from threefold.protect.production.standing import LogHead, Role, Standing
+from threefold.protect.production.standing import LogHead, ProductionRole, Standing
 from threefold.protect.reports.lost_commits import reason_of_part
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM, WIDE_WINDOW
@@ -127,10 +127,10 @@ class Candidate:
 
     def __init__(  # noqa: PLR0913 - each check of an attempt has its own object
         self,
-        deps: Deployment,
+        deps: LeaderContext,
         log: Log,
         link: ReplicationLink,
-        comparison: Comparison,
+        comparison: LogComparison,
         active: ActiveSite,
         read_active_site: ReadActiveSite,
         *,
@@ -240,7 +240,7 @@ class Candidate:
             if name not in self._log.members:
                 await revoke(self._stores[name])
 
-    async def _check_primary(self, found: LogState | None) -> tuple[LogState | None, Continuation | NewPart | None]:
+    async def _check_primary(self, found: LogState | None) -> tuple[LogState | None, LogContinuation | NewPart | None]:
         """Compare the primary with the log as the take-over has ``found`` it, and check that it may lead.
 
         Returns that log with the heirs for slot 0, and the result of the comparison. Both are None for a new log.
@@ -254,7 +254,7 @@ class Candidate:
         return replace(found, heirs=heirs), decision
 
     async def _choose_opening(
-        self, found: LogState | None, decision: Continuation | NewPart | None, epoch: int, restart: Lsn
+        self, found: LogState | None, decision: LogContinuation | NewPart | None, epoch: int, restart: Lsn
     ) -> tuple[EpochOpening, bool]:
         """Return the content of slot 0, and whether the epoch only settles the log (`Leadership.settles_only`)."""
         if found is None:
@@ -285,11 +285,13 @@ class Candidate:
             cached_entries=cached_entries,
         )
 
-    async def _admit(self, found: LogState, decision: Continuation | NewPart, *, after_fence: bool) -> Heirs:
+    async def _admit(self, found: LogState, decision: LogContinuation | NewPart, *, after_fence: bool) -> Heirs:
         """Check that the primary is production and that no catch-up bars it. Returns the heirs for slot 0."""
         gate = self._gate
         await gate.judge(self._link, self._log, self._compared(found, decision), after_fence=after_fence)
-        if gate.standing != Standing(Role.REPLACED):  # after a promotion, the heir says more precisely what happened
+        if gate.standing != Standing(
+            ProductionRole.REPLACED
+        ):  # after a promotion, the heir says more precisely what happened
             gate.require_production()
         if gate.is_chosen:
             self._admission.overrule(gate.mark_of_choice)
@@ -297,7 +299,7 @@ class Candidate:
         gate.require_production()
         return heirs
 
-    def _compared(self, found: LogState, decision: Continuation | NewPart) -> ComparedLog:
+    def _compared(self, found: LogState, decision: LogContinuation | NewPart) -> ComparedLog:
         """Describe the log ``found`` for the judgement of the primary's standing."""
         begun = {span.epoch for span in found.spans} | {span.epoch for part in found.earlier for span in part.spans}
         recent = range(max(found.epoch - _RECENT_EPOCHS, 1), found.epoch)
@@ -308,7 +310,7 @@ class Candidate:
             epoch=found.epoch,
             end=found.placed,
             server=self._comparison.log_server,
-            continued=isinstance(decision, Continuation),
+            continued=isinstance(decision, LogContinuation),
             skipped=tuple(number for number in recent if number not in begun),
         )
         return ComparedLog(head, found.end, lacks=isinstance(decision, NewPart) and decision.lacks)
@@ -318,7 +320,7 @@ class Candidate:
         timeline, at = await self._segment_start_near(restart)
         return opening(None, await self._free_line(timeline, 0), at)
 
-    async def _opening(self, found: LogState, continuation: Continuation | None) -> EpochOpening:
+    async def _opening(self, found: LogState, continuation: LogContinuation | None) -> EpochOpening:
         """Prepare the slot 0 of an epoch in which the primary continues the log, and store its timeline's history.
 
         Raises Unavailable if the stores hold another server's history of that timeline.

@@ -27,7 +27,7 @@ from threefold.postgres.wal.layout import OtherHistory, first_whole_record_after
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import History, fork_point, lines_before, parse_history
 from threefold.protect.leader.continuity import (
-    Continuation,
+    LogContinuation,
     NewPart,
     WholeRecordFrom,
     continuation,
@@ -87,7 +87,7 @@ class HeldBack(Unavailable, kind="Unavailable"):
     """Protection needs a feature that another process does not know. An operator has to act."""
 
 
-class Comparison:
+class LogComparison:
     """Compares one primary with one log, to decide whether the primary continues the log.
 
     After `decide`, ``found`` is the log that was compared, and ``spool`` the spool that continues it, if any.
@@ -121,7 +121,7 @@ class Comparison:
         self.log_server = FIRST_SERVER  # the id of the server that has written the end of that log
         self.spool: SpoolFile | None = None  # the spool that continues the log, according to the last decision
 
-    async def decide(self, found: LogState) -> Continuation | NewPart:
+    async def decide(self, found: LogState) -> LogContinuation | NewPart:
         """Decide where the primary continues the log ``found``, or why a new part of the log has to begin.
 
         Raises Refused for another database system, and Unavailable if the answer is unknown. Also raises Unavailable
@@ -152,7 +152,7 @@ class Comparison:
         identity = await self._link.identify()
         require_same_system(self._log.format.log, identity.system_id)
 
-    async def _decide(self, found: LogState) -> Continuation | NewPart:
+    async def _decide(self, found: LogState) -> LogContinuation | NewPart:
         """Compare the primary's system identifier, timeline history and WAL with those of the log, in that order.
 
         A spool that continues the log counts as the log's end, if the primary is on the same timeline.
@@ -188,11 +188,11 @@ class Comparison:
             return resume
         if spool is not None and spool.end > found.end:
             differs = await self._differs(resume, identity, spool.start, timeline, _async(spool.bytes))
-            return differs or Continuation(timeline, found.end)
+            return differs or LogContinuation(timeline, found.end)
         return await self._differs_from_log(found, resume, identity) or resume
 
     async def _differs_from_log(
-        self, found: LogState, resume: Continuation, identity: SystemIdentity
+        self, found: LogState, resume: LogContinuation, identity: SystemIdentity
     ) -> NewPart | None:
         """Return why a new part must begin if the stores contradict the primary's new timeline or its last WAL."""
         timeline = timeline_of(found.timeline)
@@ -210,7 +210,9 @@ class Comparison:
             before = timeline_of(piece.timeline)
         return await self._differs(resume, identity, start, before, partial(self._read, found))
 
-    async def _continuation(self, found: LogState, end: Lsn, flushed: Lsn, history: History) -> Continuation | NewPart:
+    async def _continuation(
+        self, found: LogState, end: Lsn, flushed: Lsn, history: History
+    ) -> LogContinuation | NewPart:
         """Decide as `continuation` does, with the log's WAL after the primary's fork."""
         timeline = timeline_of(found.timeline)
         try:
@@ -225,7 +227,7 @@ class Comparison:
 
     async def _differs(
         self,
-        resume: Continuation,
+        resume: LogContinuation,
         identity: SystemIdentity,
         start: Lsn,
         before: int,
@@ -323,7 +325,7 @@ class Comparison:
         return any(not same_lineage(timeline_of(line), each, content) for each in kept)
 
 
-async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Continuation | NewPart | None:
+async def compare(driver: Driver, scope: Scope, comparison: LogComparison) -> LogContinuation | NewPart | None:
     """Read the log and decide whether the primary continues it. Returns None if the log has not begun.
 
     While another leader appends, the primary may remove WAL that the log has received since it was read. So a new part
@@ -336,7 +338,7 @@ async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Conti
             await comparison.check_first_system()
             return None
         decision = await comparison.decide(found)
-        if isinstance(decision, Continuation) or found.end == end:
+        if isinstance(decision, LogContinuation) or found.end == end:
             break
         end = found.end
     return decision

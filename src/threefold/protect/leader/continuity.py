@@ -30,7 +30,7 @@ WholeRecordFrom = Callable[[Lsn], Lsn | None]
 
 
 @dataclass(frozen=True, slots=True)
-class Continuation:
+class LogContinuation:
     """The decision that the primary continues the log, so that ``timeline`` is streamed from ``at`` on."""
 
     timeline: int
@@ -99,7 +99,7 @@ def continuation(
     flushed: Lsn,
     history: History,
     whole_record_from: WholeRecordFrom,
-) -> Continuation | NewPart:
+) -> LogContinuation | NewPart:
     """Decide from timelines and LSNs where the primary continues a log that ends at ``end`` on ``timeline``.
 
     Returns a `NewPart` if the primary cannot continue the log. ``history`` and ``flushed`` are the primary's.
@@ -113,7 +113,7 @@ def continuation(
     if timeline == history.timeline:
         if flushed < end:
             return NewPart(f"the log reaches {end}, and the primary only {flushed}", lacks=True)
-        return Continuation(timeline, end)
+        return LogContinuation(timeline, end)
     fork = fork_point(history, timeline)
     if fork is None:
         return NewPart(
@@ -121,12 +121,12 @@ def continuation(
             lacks=True,
         )
     if fork > end:
-        return Continuation(timeline, end)
+        return LogContinuation(timeline, end)
     if fork < end:
         record = whole_record_from(fork)
         if record is not None:
             return NewPart(f"the primary left timeline {timeline} at {fork}, and the log goes on to {end}", lacks=True)
-    return Continuation(_next_after(history, timeline), fork)
+    return LogContinuation(_next_after(history, timeline), fork)
 
 
 def still_sends(timeline: int, received: Lsn, *, flushed: Lsn, history: History) -> bool:

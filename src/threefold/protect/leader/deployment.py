@@ -22,7 +22,7 @@ from threefold.storage.terms import StoreTerms, is_frugal
 
 
 @dataclass(frozen=True, slots=True)
-class Deployment:
+class LeaderContext:
     """The settings and services that a DRaaS server works with."""
 
     stores: Mapping[str, ObjectStore]

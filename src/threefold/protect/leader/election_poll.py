@@ -12,7 +12,7 @@ import psutil
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.hosts import has_several
 from threefold.postgres.sql import SqlLink, read_only_session
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress
 from threefold.protect.primary.primary_facts import STARTED_SQL
@@ -35,7 +35,7 @@ SELECT NOT pg_is_in_recovery() AS production, {STARTED_SQL} AS started,
 """  # noqa: S608 - only constants
 
 
-class Outcome(Enum):
+class ElectionOutcome(Enum):
     """How a wait for leadership has ended. Only the first two allow a take-over."""
 
     AT_ONCE = auto()
@@ -54,7 +54,7 @@ class _PrimaryState(NamedTuple):
 
 
 async def wait_for_leadership(
-    deps: Deployment,
+    deps: LeaderContext,
     active: ActiveSite,
     primary: PrimaryAddress,
     timeouts: TakeoverTimeouts,
@@ -62,7 +62,7 @@ async def wait_for_leadership(
     *,
     fenced: bool,
     choice: str,
-) -> Outcome:
+) -> ElectionOutcome:
     """Wait until this DRaaS server should take over the log, or has to judge its primary again.
 
     ``fenced`` means that another DRaaS server ended our epoch. If the newest beacon is still ours then, that server is
@@ -70,7 +70,7 @@ async def wait_for_leadership(
     """
     clock = deps.clock
     election = Election(timeouts, active.switch, clock.monotonic(), contender)
-    elected, began, wake_up_overdue = Outcome.AT_ONCE, clock.monotonic(), False
+    elected, began, wake_up_overdue = ElectionOutcome.AT_ONCE, clock.monotonic(), False
     async with _PrimaryView(primary, choice) as view:
         while True:
             leader, known = await leader_beacon.find_leader(
@@ -81,7 +81,7 @@ async def wait_for_leadership(
                 return elected
             state = await view.poll()
             if state.chosen or view.has_other_server:
-                return Outcome.CHANGED
+                return ElectionOutcome.CHANGED
             seen = TakeoverObservation(
                 leader,
                 gone=local_pid is not None and not psutil.pid_exists(local_pid),
@@ -93,27 +93,27 @@ async def wait_for_leadership(
                 wake_up_overdue=wake_up_overdue,
             )
             if why := election.takeover_reason(seen, clock.monotonic()):
-                if elected is Outcome.AFTER_WAIT:
+                if elected is ElectionOutcome.AFTER_WAIT:
                     deps.report("taking over", reason=why)
                 return elected
             if election.met_production:
-                return Outcome.MET_PRODUCTION
+                return ElectionOutcome.MET_PRODUCTION
             wake_up_overdue = await _wake(deps, leader)
-            if elected is Outcome.AT_ONCE:
+            if elected is ElectionOutcome.AT_ONCE:
                 _report_wait(deps, leader)
-            elected = Outcome.AFTER_WAIT
+            elected = ElectionOutcome.AFTER_WAIT
             restarts = local_pid is not None and clock.monotonic() - began < _RESTART_S
             await clock.sleep(_RESTART_POLL_S if restarts else _POLL_S)
 
 
-async def _wake(deps: Deployment, leader: LeaderStatus | None) -> bool:
+async def _wake(deps: LeaderContext, leader: LeaderStatus | None) -> bool:
     """Ask an idle leader for a beacon, and return whether its answer is overdue, as after a recovery's request."""
     if leader is None or not leader.idle_s:
         return False
     return await request_wake_up(deps.stores, deps.keyring, deps.clock, leader) <= 0
 
 
-def _report_wait(deps: Deployment, leader: LeaderStatus | None) -> None:
+def _report_wait(deps: LeaderContext, leader: LeaderStatus | None) -> None:
     """Log why this DRaaS server does not take over at once."""
     if leader is None:
         deps.report("waiting: too few stores answer to know whether a leader is alive", level="warning")
@@ -121,7 +121,7 @@ def _report_wait(deps: Deployment, leader: LeaderStatus | None) -> None:
         deps.report("waiting: a leader may be alive", epoch=leader.epoch, host=leader.host, pid=leader.pid)
 
 
-async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
+async def _highest_claim(deps: LeaderContext, leader: LeaderStatus | None) -> int:
     """Return the highest claimed epoch above the leader's that the stores list, or 0 if they list none.
 
     A new claim shows that another server may be taking over.

@@ -15,7 +15,7 @@ from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine.resources import is_memory_short
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.group_commit import Gathering
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.spool_manager import SpoolManager
@@ -56,7 +56,7 @@ class Epoch:
     """The commit path of one epoch: `stream` receives the WAL, `appender` decides, and `writer` creates the objects."""
 
     def __init__(
-        self, deps: Deployment, log: Log, leadership: Leadership, spooling: SpoolManager | None = None
+        self, deps: LeaderContext, log: Log, leadership: Leadership, spooling: SpoolManager | None = None
     ) -> None:
         """Build the appender, the writer and the stream for the epoch that ``leadership`` has begun.
 
@@ -173,7 +173,7 @@ class Epoch:
         return entry_filter(self.leadership.counted, self.number, lambda: self.appender.settled_slot)
 
 
-def _terms_for_entries(deps: Deployment) -> Mapping[str, StoreTerms]:
+def _terms_for_entries(deps: LeaderContext) -> Mapping[str, StoreTerms]:
     """Return the stores' terms for the appender, without prices while a store is being replaced.
 
     The replacement has to copy each entry that a remaining store lacks, and would never catch up with a spared one.

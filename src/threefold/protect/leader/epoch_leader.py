@@ -15,7 +15,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.leader.background import background_tasks
 from threefold.protect.leader.beacon_writer import LeaderBeacon
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import Epoch, NewEpochError
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.primary_watch import PrimaryWatch
@@ -37,7 +37,7 @@ class Leader:
 
     def __init__(
         self,
-        deps: Deployment,
+        deps: LeaderContext,
         log: Log,
         leadership: Leadership,
         active: ActiveSite,

@@ -27,7 +27,7 @@ from functools import partial
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.machine.resources import is_memory_short
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.fill_files import JOURNAL, slot_copy
 from threefold.storage.kinds import Care, has_key_form, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
@@ -220,7 +220,7 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
 
 
 async def fill_voter(
-    deps: Deployment,
+    deps: LeaderContext,
     name: str,
     sources: Sequence[ObjectStore],
     codec: Codec,

@@ -20,7 +20,7 @@ from threefold.postgres.wal.common_records import end_of_common_records
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.timed_records import timed_records
 from threefold.protect.leader.comparison import wal_of_primary
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.storage.quorum.parts import line_of
@@ -60,7 +60,7 @@ def parting_at_start(log: bytes, copy: bytes, start: Lsn, segment_size: int) -> 
 class ForkNotice:
     """Keeps the note of the copy whose replication slot for the stream is ``slot``."""
 
-    def __init__(self, deps: Deployment, slot: str) -> None:
+    def __init__(self, deps: LeaderContext, slot: str) -> None:
         self._deps = deps
         self._slot = slot
         self._stored = StoredFork(deps.stores, deps.keyring, deps.clock)

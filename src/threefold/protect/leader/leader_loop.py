@@ -21,10 +21,10 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
 from threefold.protect.leader.admission import Admission, Barred, BarredBeacon, wait_for_catch_up
 from threefold.protect.leader.candidacy import Candidate, Leadership
-from threefold.protect.leader.comparison import Comparison, FormerSystem
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.comparison import FormerSystem, LogComparison
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import Contender, TakeoverTimeouts
-from threefold.protect.leader.election_poll import Outcome, wait_for_leadership
+from threefold.protect.leader.election_poll import ElectionOutcome, wait_for_leadership
 from threefold.protect.leader.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.epoch_leader import Leader
 from threefold.protect.leader.fork_notice import ForkNotice
@@ -37,7 +37,7 @@ from threefold.protect.leader.store_replacement import change_membership
 from threefold.protect.leader.stream import Stream
 from threefold.protect.leader.wal_receiver import WalReceiver
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
-from threefold.protect.production.standing import LogHead, Role
+from threefold.protect.production.standing import LogHead, ProductionRole
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import SILENCE_S, read_leader
 from threefold.storage.quorum.announcements import put_announcement
@@ -56,7 +56,7 @@ class LeaderLoop:
 
     def __init__(
         self,
-        deps: Deployment,
+        deps: LeaderContext,
         active: ActiveSite,
         primary: PrimaryAddress,
         read_active_site: ReadActiveSite,
@@ -149,9 +149,9 @@ class LeaderLoop:
                 needs_election = not may_claim or (new_part and not may_begin_part)
                 if needs_election:
                     outcome = await self._elect(link, timeouts, fenced=fenced, new_part=new_part)
-                    may_claim = outcome in {Outcome.AT_ONCE, Outcome.AFTER_WAIT}
+                    may_claim = outcome in {ElectionOutcome.AT_ONCE, ElectionOutcome.AFTER_WAIT}
                     may_begin_part = may_claim and new_part
-                    if outcome is not Outcome.AT_ONCE:
+                    if outcome is not ElectionOutcome.AT_ONCE:
                         continue  # stores may have lost their data during the wait: read again which of them vote
                 leadership = await self._connector.while_primary(self._begin(candidate, link, may_begin_part))
                 fenced = False
@@ -180,19 +180,19 @@ class LeaderLoop:
 
     async def _elect(
         self, link: ReplicationLink, timeouts: TakeoverTimeouts, *, fenced: bool, new_part: bool
-    ) -> Outcome:
+    ) -> ElectionOutcome:
         """Wait for the election. If it finds production alive on another server, the primary becomes a copy."""
         gate = self._gate
         contender = Contender(
             timeline=gate.server.timeline,
             new_part=new_part,
-            is_recovered=gate.standing.role is Role.CANDIDATE,
+            is_recovered=gate.standing.role is ProductionRole.CANDIDATE,
             is_heir=self._admission.expects_promotion,
         )
         outcome = await wait_for_leadership(
             self._deps, self._active, self._primary, timeouts, contender, fenced=fenced, choice=gate.mark_of_choice
         )
-        if outcome is Outcome.MET_PRODUCTION:
+        if outcome is ElectionOutcome.MET_PRODUCTION:
             await link.identify()  # fails if the judged server has ended during the wait
             await gate.remember_meeting(link)
         return outcome
@@ -256,7 +256,7 @@ class LeaderLoop:
             await self._adopt_membership(error.membership)
         elif isinstance(error, NotProduction):
             await self._barred.stop()
-            if self._gate.standing.role is Role.COPY:
+            if self._gate.standing.role is ProductionRole.COPY:
                 await self._fork_notice.keep(link)
             with suppress(Superseded):
                 await self._connector.while_primary(self._gate.wait_for_choice(link, error))
@@ -270,7 +270,7 @@ class LeaderLoop:
     def _candidate(self, log: Log, link: ReplicationLink) -> Candidate:
         """Build one attempt to lead ``log`` for the primary at ``link``."""
         deps = self._deps
-        comparison = Comparison(
+        comparison = LogComparison(
             deps.stores, log, deps.keyring, deps.clock, link, link.dsn, spooling=self._spooling, gate=deps.gate
         )
         return Candidate(
@@ -388,7 +388,7 @@ class LeaderLoop:
 class _NewParts:
     """Reports a new part of the log and takes its first snapshot, beside the stream. This may outlast an epoch."""
 
-    def __init__(self, deps: Deployment, primary: PrimaryAddress) -> None:
+    def __init__(self, deps: LeaderContext, primary: PrimaryAddress) -> None:
         """Prepare the snapshot that a new part of the log would need from ``primary``, without starting it."""
         self._deps = deps
         self._snapshot = PartSnapshot(

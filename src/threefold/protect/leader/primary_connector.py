@@ -13,7 +13,7 @@ from threefold.postgres.hosts import asks_for_standby, has_several, next_primary
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
 from threefold.protect.leader.comparison import HeldBack
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import read_leader
 
@@ -32,7 +32,7 @@ class PrimaryConnector:
     """Opens the replication connections to one site's primary, over all epochs."""
 
     def __init__(
-        self, deps: Deployment, primary: PrimaryAddress, show: Callable[[Unavailable], None] = lambda _: None
+        self, deps: LeaderContext, primary: PrimaryAddress, show: Callable[[Unavailable], None] = lambda _: None
     ) -> None:
         """Prepare to connect to ``primary``.
 

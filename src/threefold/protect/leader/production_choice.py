@@ -18,7 +18,7 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import SESSION, Judgement, find_successor, judge_primary, too_few_stores
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.server_marks import ServerMarks
-from threefold.protect.production.standing import Role, Standing, advice, explanation, is_chosen
+from threefold.protect.production.standing import ProductionRole, Standing, advice, explanation, is_chosen
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.production.succession import next_choice
 from threefold.protect.reports.idle_leader import awake_leader
@@ -70,7 +70,7 @@ def _take_over_command(settings: Settings) -> str:
 
 def _way_back(standing: Standing, settings: Settings) -> str:
     """Say how a person gives up an upgrade, at a primary from before it. A copy refuses `threefold upgrade`."""
-    if standing.role is Role.COPY:
+    if standing.role is ProductionRole.COPY:
         return "to undo the upgrade, recover a moment before it: threefold list"
     return (
         "to undo the upgrade and all later changes, stop the new cluster, then:\n"
@@ -115,7 +115,11 @@ async def with_way_back(refusal: ThreefoldError, settings: Settings) -> Threefol
 async def missing_take_over(parts: Components) -> str:
     """Return the command that a replaced primary needs before a DRaaS server leads for it, or "" if it needs none."""
     judgement = await judge_active_primary(parts)
-    if judgement and judgement.standing.role is Role.REPLACED and not is_chosen(judgement.server, judgement.chain):
+    if (
+        judgement
+        and judgement.standing.role is ProductionRole.REPLACED
+        and not is_chosen(judgement.server, judgement.chain)
+    ):
         return _take_over_command(parts.settings)
     return ""
 

@@ -11,16 +11,16 @@ from dataclasses import dataclass, replace
 
 from threefold.kernel.errors import Fenced, ThreefoldError, Unavailable
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.log_init import Log
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.judgement import Judgement, keeps_marks
 from threefold.protect.production.life import life_of
 from threefold.protect.production.server_marks import ServerMarks
 from threefold.protect.production.standing import (
+    DescribedServer,
     LogHead,
-    Role,
-    Server,
+    ProductionRole,
     Standing,
     cause_of_succession,
     explanation,
@@ -31,12 +31,12 @@ from threefold.protect.production.standing import (
 )
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.stored_fork import StoredFork
-from threefold.protect.production.succession import Cause, Chain, Succession, choices_in_force, next_choice
+from threefold.protect.production.succession import Chain, Succession, SuccessionCause, choices_in_force, next_choice
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.storage.quorum.claim import SUCCESSION, may_have_succession
 from threefold.storage.quorum.driver import Driver
 
-_REPLACING = frozenset({Cause.RECOVERY, Cause.TAKE_OVER})
+_REPLACING = frozenset({SuccessionCause.RECOVERY, SuccessionCause.TAKE_OVER})
 _CHOICE_POLL_S = 1.0  # asks only the primary
 _JUDGE_AGAIN_S = 30.0  # asks the stores
 
@@ -60,7 +60,7 @@ class ComparedLog:
 class ProductionGate:
     """Judges the primary of one site at each attempt to lead. ``chosen`` is set by `protect --take-over`."""
 
-    def __init__(self, deps: Deployment, primary: PrimaryAddress, *, chosen: bool) -> None:
+    def __init__(self, deps: LeaderContext, primary: PrimaryAddress, *, chosen: bool) -> None:
         self._deps = deps
         self._marks = ServerMarks(primary.slot)
         self._option_pending = chosen
@@ -70,8 +70,8 @@ class ProductionGate:
         self._log = ComparedLog(LogHead(), 0, lacks=False)
         self._has_announced = False  # the last claim says that a succession may follow
         self._reported: Standing | None = None
-        self.server = Server(0, 0)
-        self.standing = Standing(Role.PRODUCTION)
+        self.server = DescribedServer(0, 0)
+        self.standing = Standing(ProductionRole.PRODUCTION)
 
     @property
     def is_chosen(self) -> bool:
@@ -103,7 +103,7 @@ class ProductionGate:
             head = replace(head, end=before.head.end)
         self._log = replace(compared, head=head)
         self.standing = standing_of(self.server, self._chain, self._log.head)
-        if self.standing.role is Role.COPY and not self.is_chosen:
+        if self.standing.role is ProductionRole.COPY and not self.is_chosen:
             await self.remember_meeting(link)
         self._publish()
 
@@ -136,11 +136,11 @@ class ProductionGate:
             raise Unavailable("the primary's standing has changed since the claim", hint="this is retried")
         if cause is None and await self._may_be_overtaken(log, epoch):
             # A fence does not stop a record that is on its way. Taking its number does.
-            cause = Cause.CONTINUATION
+            cause = SuccessionCause.CONTINUATION
         await self._settle_last_record(log, epoch, adds=cause is not None)
-        if self.is_chosen and cause in {None, Cause.CONTINUATION}:
+        if self.is_chosen and cause in {None, SuccessionCause.CONTINUATION}:
             await self._decide_open_fork()
-        choice = await self._lasting_choice(link) if cause is Cause.TAKE_OVER else 0
+        choice = await self._lasting_choice(link) if cause is SuccessionCause.TAKE_OVER else 0
         await self._forget_meeting(link)  # before the succession uses the choice up, in case of a crash in between
         if cause is not None:
             succession = replace(self._succession(cause, epoch), choice=choice)
@@ -148,7 +148,7 @@ class ProductionGate:
             self._chain += (succession,)
             self._deps.report("succession stored", number=succession.number, cause=str(cause), server=self.server.id)
         await self._keep_last_choice(link)
-        self.standing = Standing(Role.PRODUCTION)
+        self.standing = Standing(ProductionRole.PRODUCTION)
         self._reported = None
         self._publish()
 
@@ -169,7 +169,7 @@ class ProductionGate:
                 if await link.read_slot(self.mark_of_choice):
                     return
 
-    async def _read_server(self, link: ReplicationLink) -> Server:
+    async def _read_server(self, link: ReplicationLink) -> DescribedServer:
         """Ask the primary who it is, and add the marks that only this process knows."""
         if self._option_pending:
             self._option_pending = False
@@ -225,7 +225,7 @@ class ProductionGate:
                 await self._mark(link, self._marks.chosen(number))
         self.server = replace(self.server, chosen_for=kept)
 
-    def _cause(self) -> Cause | None:
+    def _cause(self) -> SuccessionCause | None:
         """Return the cause of the succession that the primary needs, by the last judgement."""
         compared = self._log
         return cause_of_succession(self.server, self._chain, compared.head, chosen=self.is_chosen, lacks=compared.lacks)
@@ -254,7 +254,7 @@ class ProductionGate:
         if not await self._stored(log).put(succession):
             raise Unavailable("another server has just taken over", hint="this is retried")
 
-    def _succession(self, cause: Cause, epoch: int) -> Succession:
+    def _succession(self, cause: SuccessionCause, epoch: int) -> Succession:
         """Describe the primary's succession to the server that the log has followed up to the fence of ``epoch``."""
         head = self._log.head
         return Succession(

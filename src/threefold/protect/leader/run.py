@@ -20,7 +20,7 @@ from typing import Final
 
 from threefold.kernel.errors import Fenced, Refused, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import TakeoverTimeouts
 from threefold.protect.leader.leader_loop import LeaderLoop
 from threefold.protect.leader.primary_connector import RECONNECT_S
@@ -114,7 +114,7 @@ class SitePoll:
 
 
 async def protect(
-    deps: Deployment,
+    deps: LeaderContext,
     read_active_site: ReadActiveSite,
     *,
     wrapped_key: bytes | None,
@@ -148,7 +148,13 @@ class _Server:
     """The outermost loop of a DRaaS server: it follows the active site, and runs a `LeaderLoop` for each site."""
 
     def __init__(
-        self, deps: Deployment, read_active_site: ReadActiveSite, wrapped_key: bytes | None, *, waits: bool, stays: bool
+        self,
+        deps: LeaderContext,
+        read_active_site: ReadActiveSite,
+        wrapped_key: bytes | None,
+        *,
+        waits: bool,
+        stays: bool,
     ) -> None:
         """Prepare the DRaaS server's loop, without starting it. ``wrapped_key`` is stored with a new log.
 

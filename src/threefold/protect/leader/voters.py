@@ -18,7 +18,7 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.start_order import after_starts
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import WAITING_S, Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.fill import fill_voter
 from threefold.protect.leader.fill_pruned import remove_pruned
@@ -73,7 +73,7 @@ class SecondLook:
 class Voters:
     """Looks after the stores during one epoch: drops emptied ones, fills those that lack objects, and admits others."""
 
-    def __init__(self, deps: Deployment, epoch: Epoch, joining: JoiningStore | None) -> None:
+    def __init__(self, deps: LeaderContext, epoch: Epoch, joining: JoiningStore | None) -> None:
         """Prepare to look after the stores of ``epoch``. ``joining`` is a store that replaces another, if any."""
         self._deps = deps
         self._epoch = epoch
@@ -471,7 +471,7 @@ class Voters:
         return "filling" if name == self._filling and name in self._away else "behind"
 
 
-def joining_store(deps: Deployment, log: Log, leadership: Leadership) -> JoiningStore | None:
+def joining_store(deps: LeaderContext, log: Log, leadership: Leadership) -> JoiningStore | None:
     """Prepare the filling of the store that replaces another one. Returns None if no replacement is pending."""
     after = deps.named.following(deps.membership) if deps.named else None
     if after is None:

@@ -20,7 +20,7 @@ from threefold.postgres.server_errors import MissingFile, SlotInUse, UnusableSlo
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.leader.comparison import part_for_successor, wal_of_primary
 from threefold.protect.leader.continuity import still_sends
-from threefold.protect.leader.deployment import Deployment
+from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import Epoch, NewEpochError
 from threefold.protect.leader.primary_connector import RECONNECT_S, PrimaryConnector
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -36,7 +36,7 @@ _BREAK_RESET_S: Final = 600.0
 class WalReceiver:
     """Keeps the WAL of one site's primary streaming, for one epoch after another."""
 
-    def __init__(self, deps: Deployment, primary: PrimaryAddress, connector: PrimaryConnector) -> None:
+    def __init__(self, deps: LeaderContext, primary: PrimaryAddress, connector: PrimaryConnector) -> None:
         """Prepare to stream WAL from ``primary`` over connections from ``connector``, without connecting yet."""
         self._deps = deps
         self._primary = primary

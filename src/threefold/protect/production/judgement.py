@@ -18,9 +18,16 @@ from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.active_site import APPLICATION_NAME, PrimaryAddress
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, recognise
 from threefold.protect.primary.primary_facts import STARTED_SQL
-from threefold.protect.production.life import Postmaster, leads_for, life_of, seems_elsewhere
+from threefold.protect.production.life import RunningPrimary, leads_for, life_of, seems_elsewhere
 from threefold.protect.production.server_marks import ServerMarks
-from threefold.protect.production.standing import LogHead, Role, Server, Standing, is_chosen, standing_of
+from threefold.protect.production.standing import (
+    DescribedServer,
+    LogHead,
+    ProductionRole,
+    Standing,
+    is_chosen,
+    standing_of,
+)
 from threefold.protect.production.stored_chain import StoredChain, records_on
 from threefold.protect.production.succession import Chain, Succession, completed
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
@@ -46,7 +53,7 @@ class Judgement:
     """
 
     standing: Standing
-    server: Server
+    server: DescribedServer
     chain: Chain
     leader: LeaderStatus | None
     contested: bool = False
@@ -62,7 +69,7 @@ class Judgement:
     def is_rehearsal(self) -> bool:
         """Return whether the server is a recovered copy that never was production."""
         was_production = any(each.server == self.server.id for each in self.chain)
-        return self.standing.role is Role.COPY and self.server.origin is not None and not was_production
+        return self.standing.role is ProductionRole.COPY and self.server.origin is not None and not was_production
 
 
 async def judge_primary(
@@ -78,7 +85,7 @@ async def judge_primary(
         chain, postmaster = await asyncio.gather(StoredChain(stores, keyring, clock).read(), read_postmaster(link.dsn))
         server = await ServerMarks(primary.slot).read_server(link, chain)
     if leader is None and not chain:  # the first server that is protected becomes production
-        return Judgement(Standing(Role.PRODUCTION), server, chain, leader)
+        return Judgement(Standing(ProductionRole.PRODUCTION), server, chain, leader)
     log = _head_by_beacon(leader, server, postmaster)
     contested = bool(leader and postmaster and seems_elsewhere(leader, postmaster, clock.now()))
     return Judgement(standing_of(server, chain, log), server, chain, leader, contested, is_led=log.continued)
@@ -119,7 +126,7 @@ async def find_successor(
             await cancel_and_wait(*pending)
 
 
-async def read_postmaster(dsn: str) -> Postmaster | None:
+async def read_postmaster(dsn: str) -> RunningPrimary | None:
     """Ask a server for its start and its stream. Returns None if it refuses SQL to our role. Raises Unavailable."""
     try:
         try:
@@ -140,14 +147,14 @@ async def keeps_marks(dsn: str) -> bool:
     return recognise(signs) is None
 
 
-async def _ask_postmaster(dsn: str) -> Postmaster:
+async def _ask_postmaster(dsn: str) -> RunningPrimary:
     """Run the query of `read_postmaster` in a session of its own."""
     async with read_only_session(dsn, application_name=SESSION, timeout_s=_TIMEOUT_S) as session:
         (row,) = await session.rows(_POSTMASTER_SQL)
-    return Postmaster(row["started"], row["streams"])
+    return RunningPrimary(row["started"], row["streams"])
 
 
-def _head_by_beacon(leader: LeaderStatus | None, server: Server, postmaster: Postmaster | None) -> LogHead:
+def _head_by_beacon(leader: LeaderStatus | None, server: DescribedServer, postmaster: RunningPrimary | None) -> LogHead:
     """Describe the log as far as the beacon shows it. The log's server is known only if it is the judged one."""
     if leader is None:
         return LogHead()

@@ -16,7 +16,7 @@ _JUST_ANSWERED_S: Final = 1.5  # the leader queries its primary every second
 
 
 @dataclass(frozen=True, slots=True)
-class Postmaster:
+class RunningPrimary:
     """A running primary: when it ``started``, and whether a DRaaS server ``streams`` from it."""
 
     started: str
@@ -45,12 +45,12 @@ def start_of_primary(leader: LeaderStatus) -> str:
     return leader.commits.started if leader.commits and shows_life(leader) else ""
 
 
-def leads_for(leader: LeaderStatus, postmaster: Postmaster) -> bool:
+def leads_for(leader: LeaderStatus, postmaster: RunningPrimary) -> bool:
     """Decide whether the leader that wrote this beacon streams from this very server."""
     return postmaster.streams and start_of_primary(leader) in {"", postmaster.started}
 
 
-def seems_elsewhere(leader: LeaderStatus, postmaster: Postmaster, now: datetime) -> bool:
+def seems_elsewhere(leader: LeaderStatus, postmaster: RunningPrimary, now: datetime) -> bool:
     """Decide whether a beacon that is not overdue shows production alive on another server.
 
     It can also be this server's last beacon before a crash. So the answer may only postpone work.

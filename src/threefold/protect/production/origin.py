@@ -20,7 +20,7 @@ _LINE: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class RecoveryOrigin:
     """The id of a recovered server, and the state of the stores when its recovery read the log.
 
     - ``successions`` is the length of the chain, or None if the recovery could not read it.
@@ -43,14 +43,14 @@ class Origin:
         return f"# threefold recover: server {self.server} {seen}"
 
 
-def origin_of(history_file: bytes | None) -> Origin | None:
+def origin_of(history_file: bytes | None) -> RecoveryOrigin | None:
     """Return the origin that the last recovery has left in a history file, or None if it has none."""
     lines = _LINE.findall((history_file or b"").decode(errors="replace"))
     if not lines:
         return None
     server, successions, part, end, epoch, beat = lines[-1]
     length = None if successions == _UNKNOWN else int(successions)
-    return Origin(server, length, (int(part), int(end)), (int(epoch), int(beat)))
+    return RecoveryOrigin(server, length, (int(part), int(end)), (int(epoch), int(beat)))
 
 
 def server_of(history_file: bytes | None) -> str:

@@ -29,8 +29,8 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
-from threefold.protect.production.origin import FIRST_SERVER, Origin
-from threefold.protect.production.succession import Cause, Chain, Succession, next_choice, replacements
+from threefold.protect.production.origin import FIRST_SERVER, RecoveryOrigin
+from threefold.protect.production.succession import Chain, Succession, SuccessionCause, next_choice, replacements
 
 if TYPE_CHECKING:
     from threefold.protect.reports.leader_beacon import LeaderStatus
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _LATE_BEATS: Final = 2
 
 
-class Role(StrEnum):
+class ProductionRole(StrEnum):
     """What a server is to its system. The values appear in JSON."""
 
     PRODUCTION = "production"
@@ -50,7 +50,7 @@ class Role(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class DescribedServer:
     """What a PostgreSQL server says about itself.
 
     ``met_production`` means that it has seen production alive on another server. ``chosen_for`` has the numbers of the
@@ -59,7 +59,7 @@ class Server:
 
     system: int
     timeline: int
-    origin: Origin | None = None
+    origin: RecoveryOrigin | None = None
     met_production: bool = False
     chosen_for: frozenset[int] = frozenset()
     takes_writes: bool = True
@@ -100,49 +100,51 @@ class LogHead:
 class Standing:
     """A server's role. ``by`` is the succession that has replaced the server, and None if a promotion has."""
 
-    role: Role
+    role: ProductionRole
     by: Succession | None = None
 
     @property
     def needs_person(self) -> bool:
         """Return whether only a person's take-over lets the server lead."""
-        return self.role in {Role.REPLACED, Role.COPY}
+        return self.role in {ProductionRole.REPLACED, ProductionRole.COPY}
 
     @property
     def guard_confirms(self) -> bool:
         """Return whether the guard may confirm the server's commits without the stores."""
-        return self.role in {Role.PRODUCTION, Role.COPY}
+        return self.role in {ProductionRole.PRODUCTION, ProductionRole.COPY}
 
 
-def standing_of(server: Server, chain: Chain, log: LogHead) -> Standing:
+def standing_of(server: DescribedServer, chain: Chain, log: LogHead) -> Standing:
     """Judge a server by the chain of successions and by the log.
 
     A replica counts as production, because it confirms no commit of its own.
     """
     if not server.takes_writes:
-        return Standing(Role.PRODUCTION)
+        return Standing(ProductionRole.PRODUCTION)
     own = replacements(chain, server.system)
     if by := _replacement_of_id(server, own) or _replacement_by_twin(server, own, log):
-        return Standing(Role.REPLACED, by)
+        return Standing(ProductionRole.REPLACED, by)
     # An earlier build may lead for a recovered server, and stores no succession.
     has_production_id = server.id in {_production_id(own), log.server}
     if has_production_id and server.timeline < _production_timeline(server, own, log):
-        return Standing(Role.REPLACED)
+        return Standing(ProductionRole.REPLACED)
     if server.met_production:
-        return Standing(Role.COPY)
+        return Standing(ProductionRole.COPY)
     if has_production_id or server.origin is None:
-        return Standing(Role.PRODUCTION)
+        return Standing(ProductionRole.PRODUCTION)
     # The server is a recovered one. It may succeed production unasked only if that has been silent since the recovery.
-    role = Role.COPY if _has_production_lived(server.origin, chain, log) else Role.CANDIDATE
+    role = ProductionRole.COPY if _has_production_lived(server.origin, chain, log) else ProductionRole.CANDIDATE
     return Standing(role)
 
 
-def is_chosen(server: Server, chain: Chain) -> bool:
+def is_chosen(server: DescribedServer, chain: Chain) -> bool:
     """Decide whether a person has chosen this server as the next production. Any replacement ends the choice."""
     return next_choice(chain) in server.chosen_for
 
 
-def cause_of_succession(server: Server, chain: Chain, log: LogHead, *, chosen: bool, lacks: bool) -> Cause | None:
+def cause_of_succession(
+    server: DescribedServer, chain: Chain, log: LogHead, *, chosen: bool, lacks: bool
+) -> SuccessionCause | None:
     """Return the cause of the succession that an epoch for this server must store first, or None if it needs none.
 
     The server must be allowed to lead. ``chosen`` says that a person has chosen it, and ``lacks`` that it lacks WAL of
@@ -151,16 +153,16 @@ def cause_of_succession(server: Server, chain: Chain, log: LogHead, *, chosen: b
     if not server.takes_writes:
         return None
     if standing_of(server, chain, log).needs_person:
-        return Cause.TAKE_OVER
+        return SuccessionCause.TAKE_OVER
     if server.id != _production_id(replacements(chain, server.system)):
-        return Cause.RECOVERY
+        return SuccessionCause.RECOVERY
     is_twin = (server.id, server.timeline) == (log.server, log.timeline)
     if not (lacks and is_twin):
         return None
     if chosen:
-        return Cause.TAKE_OVER
-    is_recorded = any(not log.is_beyond(each.log_end) for each in chain if each.cause != Cause.CONTINUATION)
-    return None if is_recorded else Cause.DIVERGENCE
+        return SuccessionCause.TAKE_OVER
+    is_recorded = any(not log.is_beyond(each.log_end) for each in chain if each.cause != SuccessionCause.CONTINUATION)
+    return None if is_recorded else SuccessionCause.DIVERGENCE
 
 
 def unfinished_epochs(chain: Chain, log: LogHead, epoch: int) -> list[int]:
@@ -172,7 +174,7 @@ def unfinished_epochs(chain: Chain, log: LogHead, epoch: int) -> list[int]:
     return [number for number in (*log.skipped, *range(log.epoch + 1, epoch)) if number > recorded]
 
 
-def is_owed_the_log(server: Server, chain: Chain, log: LogHead) -> bool:
+def is_owed_the_log(server: DescribedServer, chain: Chain, log: LogHead) -> bool:
     """Decide whether the chain names this server, while the log still follows a replaced one.
 
     Its DRaaS server then need not wait for the leader, which can only be an earlier build that ignores the chain.
@@ -188,7 +190,7 @@ def _production_id(own: Chain) -> str:
     return own[-1].server if own else FIRST_SERVER
 
 
-def _replacement_of_id(server: Server, own: Chain) -> Succession | None:
+def _replacement_of_id(server: DescribedServer, own: Chain) -> Succession | None:
     """Return the succession with which this server's id last ceased to be production's, unless it is that again."""
     found = None
     before = FIRST_SERVER
@@ -201,7 +203,7 @@ def _replacement_of_id(server: Server, own: Chain) -> Succession | None:
     return found
 
 
-def _replacement_by_twin(server: Server, own: Chain, log: LogHead) -> Succession | None:
+def _replacement_by_twin(server: DescribedServer, own: Chain, log: LogHead) -> Succession | None:
     """Return the succession with which a person has preferred another server of the same id, such as a clone.
 
     The chosen server has the mark of that choice. If it has lost the mark, the log's later WAL identifies it. That
@@ -223,7 +225,7 @@ def _replacement_by_twin(server: Server, own: Chain, log: LogHead) -> Succession
     return last
 
 
-def _production_timeline(server: Server, own: Chain, log: LogHead) -> int:
+def _production_timeline(server: DescribedServer, own: Chain, log: LogHead) -> int:
     """Return the timeline of production. A primary with production's id on a lower one is deposed by a promotion."""
     if log.system != server.system:
         return 0
@@ -237,7 +239,7 @@ def _production_timeline(server: Server, own: Chain, log: LogHead) -> int:
     return log.timeline
 
 
-def _has_production_lived(origin: Origin, chain: Chain, log: LogHead) -> bool:
+def _has_production_lived(origin: RecoveryOrigin, chain: Chain, log: LogHead) -> bool:
     """Decide whether production has shown life, or has changed, since a recovery read the stores."""
     epoch, beat = origin.beacon
     has_reported = epoch > 0 and log.life > (epoch, beat + _LATE_BEATS)
@@ -247,22 +249,22 @@ def _has_production_lived(origin: Origin, chain: Chain, log: LogHead) -> bool:
 
 def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
     """Say what the server is, and where production is instead. Returns "" for production."""
-    if standing.role is Role.PRODUCTION:
+    if standing.role is ProductionRole.PRODUCTION:
         return ""
-    if standing.role is Role.CANDIDATE:
+    if standing.role is ProductionRole.CANDIDATE:
         return "this recovered database has not taken over from production yet"
-    if standing.role is Role.COPY:
+    if standing.role is ProductionRole.COPY:
         return f"this database is an unprotected copy: production is another server{_whereabouts(leader)}"
     if (by := standing.by) is None:
         return f"this primary was replaced: a recovered or promoted server has taken over{_whereabouts(leader)}"
-    successor = "a recovered server" if by.cause == Cause.RECOVERY else "another server"
-    how = "" if by.cause == Cause.RECOVERY else " on request"
+    successor = "a recovered server" if by.cause == SuccessionCause.RECOVERY else "another server"
+    how = "" if by.cause == SuccessionCause.RECOVERY else " on request"
     return f"this primary was replaced at {_moment(by.at)}: {successor} has taken over{how} (Threefold on {by.host})"
 
 
 def advice(standing: Standing, *, take_over: str, detach: str) -> str:
     """Name the ways on for a replaced server or a copy, one in each line. A command is "" if that is impossible."""
-    if standing.role is Role.REPLACED:
+    if standing.role is ProductionRole.REPLACED:
         lines = ["let the application use the new production, and copy what exists only here"]
         lines.append(f"then, before you stop this PostgreSQL: {detach}" if detach else "then stop this PostgreSQL")
         way_on = "or to go on with this database, without the successor's changes"

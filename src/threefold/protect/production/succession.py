@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any
 
 
-class Cause(StrEnum):
+class SuccessionCause(StrEnum):
     """Why a server has taken the log over. The values are stored."""
 
     RECOVERY = "recovery"  # it was recovered, and production has shown no life since
@@ -60,7 +60,7 @@ class Succession:
     @property
     def replaces(self) -> bool:
         """Return whether the record ends its predecessor's right to lead."""
-        return self.cause not in {Cause.DIVERGENCE, Cause.CONTINUATION}
+        return self.cause not in {SuccessionCause.DIVERGENCE, SuccessionCause.CONTINUATION}
 
 
 Chain = tuple[Succession, ...]  # oldest first, without a gap

@@ -1,6 +1,6 @@
 """Turns the files of a base backup into chunks, and uploads those that the vault lacks in packs.
 
-`Pace` keeps a snapshot within the user's rates, and below the rate at which commits would wait for it.
+`SnapshotPace` keeps a snapshot within the user's rates, and below the rate at which commits would wait for it.
 Waits between packs keep the user's average. The kernel spreads each pack over time (storage/line).
 """
 
@@ -37,7 +37,7 @@ _THREADS: Final = compute_threads()
 _INLINE_BYTES: Final = 32 * 1024  # most files are this small: handing one to a thread costs more than its work
 
 
-class Pace:
+class SnapshotPace:
     """Limits how fast one snapshot reads from the server and uploads to the stores.
 
     ``rate`` is in bytes per second to each store, and ``read_rate`` in bytes per second from the server. None means no
@@ -95,7 +95,7 @@ class FileDraft:
         return File(self.path, self.mode, self.size, self.mtime, self.crc32c, tuple(self.chunks))
 
 
-class Intake:
+class SnapshotPacker:
     """Turns the files of a base backup into chunks, and the new chunks into packs, which it uploads.
 
     It collects the files, the directories and the chunk table for the manifest. ``known`` has the chunks that the vault
@@ -103,7 +103,12 @@ class Intake:
     """
 
     def __init__(
-        self, vault: Vault, known: Mapping[bytes, ChunkLocation], uploads: Uploads, pace: Pace, max_memory: int | None
+        self,
+        vault: Vault,
+        known: Mapping[bytes, ChunkLocation],
+        uploads: Uploads,
+        pace: SnapshotPace,
+        max_memory: int | None,
     ) -> None:
         """Begin the first pack, and create the pool of threads that works on the chunks."""
         self.files: list[FileDraft] = []

@@ -47,7 +47,7 @@ from threefold.protect.reports.lost_data import DATABASE, read_integrity
 from threefold.protect.snapshot.backup_manifest import ReceivedFile, check_received
 from threefold.protect.snapshot.changed_blocks import ChangedBlocks
 from threefold.protect.snapshot.damaged_pages import ServerDamage, record_damage, with_relations
-from threefold.protect.snapshot.packing import Intake, Pace
+from threefold.protect.snapshot.packing import SnapshotPace, SnapshotPacker
 from threefold.protect.snapshot.parent import Incremental, NoParent, Parent, choose_parent
 from threefold.protect.snapshot.server_link import ServerLink, ViaStandby, refuse_omitted_tablespaces, standby_errors
 from threefold.protect.snapshot.server_record import completed
@@ -96,7 +96,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     incremental: Incremental | None = None,
     dsn: str = "",
     allow_damaged_pages: bool = False,
-    pace: Pace | None = None,
+    pace: SnapshotPace | None = None,
     max_memory: int | None = None,
 ) -> SnapshotInfo:
     """Take a base backup from the server at ``link``, store it in the vault, and return what was stored.
@@ -114,7 +114,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     """
     began = clock.monotonic()
     started = clock.now()
-    pace = pace or Pace(clock)
+    pace = pace or SnapshotPace(clock)
     snapshot = new_snapshot_id(started, clock.new_id())
     facts = await _read_facts(link)
     record = await _recorded(server, progress) if server else None
@@ -128,7 +128,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
 
     # Steps 1 and 2: the files are received and checked, and every pack reaches two stores.
     async with Uploads(vault.stores, clock, in_memory=PACKS_IN_FLIGHT) as uploads:
-        with Intake(vault, known, uploads, pace, max_memory) as intake:
+        with SnapshotPacker(vault, known, uploads, pace, max_memory) as intake:
             backup = await _start(link, f"threefold {snapshot}", parent, progress)
             ended = await backup.receive(intake, pace, progress)
             stopped = await link.now()  # every commit before the stop LSN has this time or an earlier one
@@ -249,7 +249,7 @@ class _Backup:
         self._changes = changes
         self._manifest = bytearray()
 
-    async def receive(self, intake: Intake, pace: Pace, progress: Progress) -> BackupEnded:
+    async def receive(self, intake: SnapshotPacker, pace: SnapshotPace, progress: Progress) -> BackupEnded:
         """Pass the whole base backup to ``intake``, report the progress, and return the event that ends the backup.
 
         Raises Unavailable if the server ends the backup early, and Damaged if its timeline has changed meanwhile.
@@ -271,7 +271,7 @@ class _Backup:
             )
         return ended
 
-    def check(self, intake: Intake) -> None:
+    def check(self, intake: SnapshotPacker) -> None:
         """Raise Damaged unless the received files match PostgreSQL's backup manifest."""
         stored = {file.path: ReceivedFile(file.size, file.crc32c) for file in intake.files}
         received = self._changes.received(stored) if self._changes else stored
@@ -286,7 +286,7 @@ class _Backup:
         """Return the paths of the files of which only the changes were read, or None for a full backup."""
         return self._changes.combined_paths() if self._changes else None
 
-    def manifest(self, summary: Summary, intake: Intake) -> Manifest:
+    def manifest(self, summary: Summary, intake: SnapshotPacker) -> Manifest:
         """Build the snapshot's manifest from what ``intake`` has received, and the parent's chunks that remain."""
         files = tuple(file.frozen() for file in intake.files)
         stored = Manifest(summary, files, tuple(intake.directories), intake.names, intake.places, self._text())
@@ -296,7 +296,7 @@ class _Backup:
         """Return the text of the backup manifest that PostgreSQL has sent."""
         return self._manifest.decode(errors="surrogateescape")
 
-    async def _read(self, intake: Intake, pace: Pace, progress: Progress) -> BackupEnded | None:
+    async def _read(self, intake: SnapshotPacker, pace: SnapshotPace, progress: Progress) -> BackupEnded | None:
         """Feed the server's tar archives to ``intake`` and keep its manifest. Return the end event, if one arrives."""
         ended: BackupEnded | None = None
         reader = TarReader()

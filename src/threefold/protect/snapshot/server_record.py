@@ -75,7 +75,7 @@ _MTIME_SLACK_S: Final = 2  # a tar header has whole seconds
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class ObservedConfiguration:
     """A primary's configuration, without slots and databases, and its position in the WAL when that was read."""
 
     record: ServerRecord
@@ -143,7 +143,7 @@ async def _wal_changed(sql: SqlLink) -> float:
     return float(max(unused, default=files[0]["now"]))
 
 
-async def observe_configuration(dsn: str) -> Observed:
+async def observe_configuration(dsn: str) -> ObservedConfiguration:
     """Read the settings and access rules of a primary, with its current position in the WAL.
 
     Raises ThreefoldError, also for a server in recovery.
@@ -151,7 +151,7 @@ async def observe_configuration(dsn: str) -> Observed:
     record = await _configuration(dsn)
     async with read_only_session(dsn, application_name=_APPLICATION) as sql:
         (row,) = await sql.rows(_POSITION)
-    return Observed(record, row["system_identifier"], int(row["timeline"], 16), Lsn.parse(row["lsn"]))
+    return ObservedConfiguration(record, row["system_identifier"], int(row["timeline"], 16), Lsn.parse(row["lsn"]))
 
 
 async def _configuration(dsn: str) -> ServerRecord:

@@ -10,7 +10,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import SystemIdentity
-from threefold.protect.production.life import Postmaster, leads_for
+from threefold.protect.production.life import RunningPrimary, leads_for
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, read_leader
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.terms import SPARSE_BEACON_S
@@ -30,7 +30,7 @@ async def until_settled(
     lsn: Lsn,
     *,
     before: LeaderStatus | None = None,
-    postmaster: Callable[[], Awaitable[Postmaster | None]] | None = None,
+    postmaster: Callable[[], Awaitable[RunningPrimary | None]] | None = None,
     note: Callable[[str], None] = lambda _: None,
 ) -> int:
     """Wait until the leader's beacon reports ``lsn`` as settled, and return the part of the log that holds it.
@@ -91,7 +91,7 @@ def _max_silence_s(leader: LeaderStatus | None) -> float:
     return SILENCE_S + (SPARSE_BEACON_S if leader and leader.is_sparse else 0.0)
 
 
-def _require_leaders_primary(leader: LeaderStatus, postmaster: Postmaster | None) -> None:
+def _require_leaders_primary(leader: LeaderStatus, postmaster: RunningPrimary | None) -> None:
     """Raise Unavailable if nothing shows that the settled WAL is this server's: a clone reaches the same LSNs."""
     if postmaster is None:
         return

@@ -18,7 +18,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.protect.files.reporting.retired import retired_sets
 from threefold.protect.files.restoring.doubts import gap_notes
 from threefold.protect.files.restoring.restore import Existing, restore_files
-from threefold.protect.files.restoring.result import Listing, unstored_lines
+from threefold.protect.files.restoring.result import PathTally, unstored_lines
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
@@ -114,7 +114,7 @@ async def _export(
             existing=Existing.REPLACE if newest else Existing.KEEP,
             trusted_before_ns=0, follow=False, all_must_fit=False,
         )  # fmt: skip
-        found.problems += (done if newest else replace(done, conflicts=Listing())).problems()
+        found.problems += (done if newest else replace(done, conflicts=PathTally())).problems()
         for note in done.notes() if folder == FILES else ():
             progress.note(f"{found.name}: {note}")
         return done.files, done.size

@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.production.origin import Origin
+from threefold.protect.production.origin import RecoveryOrigin
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.succession import Chain
 from threefold.protect.reports.leader_beacon import read_leader, sequence
@@ -37,11 +37,11 @@ class OriginReading:
         """Wait until `result` and `highest_timeline` are known. An idle leader may be lost, and is not waited for."""
         await asyncio.gather(self._chain, self._reading)
 
-    def result(self) -> Origin:
+    def result(self) -> RecoveryOrigin:
         """Return the origin, with the newest beacon that was read so far."""
         chain = self._chain.result()
         successions = None if chain is None else len(chain)
-        return Origin(self._server, successions, (self._newest.part, int(self._newest.end)), self._beacon)
+        return RecoveryOrigin(self._server, successions, (self._newest.part, int(self._newest.end)), self._beacon)
 
     def highest_timeline(self, system: int) -> int:
         """Return the highest timeline of a database system that the stores have seen."""

@@ -18,7 +18,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, timed_records
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_fork import StoredFork
-from threefold.protect.production.succession import Cause, Chain
+from threefold.protect.production.succession import Chain, SuccessionCause
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.protect.reports.lost_commits import Loss
 from threefold.protect.reports.stored_losses import StoredLosses
@@ -146,7 +146,7 @@ class StoredHistories:
 
     def _host(self, history: HistoryChoice) -> str | None:
         """Return the host that the succession at the end of a history names, or else the one at its beginning."""
-        divergences = [each for each in reversed(self.chain) if each.cause == Cause.DIVERGENCE]
+        divergences = [each for each in reversed(self.chain) if each.cause == SuccessionCause.DIVERGENCE]
         hosts = [each.replaced_host for each in divergences if each.part == history.parts[-1]]
         hosts += [each.host for each in divergences if each.part == history.parts[0] - 1]
         return next(filter(None, hosts), None)

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.output.progress import Progress
-from threefold.protect.files.restoring.sweep import Entry, Excluded, Surplus, entries_below, paired, remove_surplus
+from threefold.protect.files.restoring.sweep import CopyEntry, Excluded, Surplus, entries_below, paired, remove_surplus
 from threefold.protect.files.sources.holes import FileNamer, chunks_of
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.marker import MARKER
@@ -159,7 +159,7 @@ async def set_aside_differing(  # noqa: PLR0913 - options, given by name
     namer = FileNamer(catalogue.stores.keyring)
     surplus = Surplus()
 
-    def judge(batch: Sequence[tuple[Entry, Version | None]]) -> None:
+    def judge(batch: Sequence[tuple[CopyEntry, Version | None]]) -> None:
         """Compare existing entries with their stored versions, and collect those that have to make way."""
         for entry, wanted in batch:
             stays = _has_content(root, entry, wanted, namer) if wanted else keep_others
@@ -179,7 +179,7 @@ async def set_aside_differing(  # noqa: PLR0913 - options, given by name
     return len(surplus.only_here)
 
 
-def _has_content(root: Path, entry: Entry, wanted: Version, namer: FileNamer) -> bool:
+def _has_content(root: Path, entry: CopyEntry, wanted: Version, namer: FileNamer) -> bool:
     """Decide whether an existing entry equals the stored version, by its content and not by its modification time.
 
     A file that cannot be read for lack of permission counts as different.

@@ -22,7 +22,7 @@ from threefold.kernel.output.words import plural
 from threefold.postgres.server.data_folders import set_writable
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.files.restoring.result import Listing
+from threefold.protect.files.restoring.result import PathTally
 from threefold.recover.folder.destination import Destination, existing_parent
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.plan.recovery_log import OpenLog
@@ -191,7 +191,7 @@ class Replacement:
         self.old.lock()
         set_writable(self.destination.into, writable=True)
         if others:
-            names = Listing()
+            names = PathTally()
             for name in sorted(each.name for each in others):
                 names.add(os.fsencode(name))
             self.progress.note(

@@ -10,14 +10,14 @@ from threefold.protect.reports.lost_data import DATABASE, FILES, INTACT, OTHER, 
 from threefold.recover.verify_stored import VerifyReport, store_of
 from threefold.storage.quorum.object_keys import EPOCHS, LOG, WAL
 from threefold.storage.vault import manifest, pack
-from threefold.upkeep.lost_data.review import Evidence
+from threefold.upkeep.lost_data.review import LossEvidence
 from threefold.upkeep.scrub.scrub import ScrubReport
 
 # A bad copy of these is no fault: a claim, seal or step of a switch still works, and an entry is soon replaced.
 _HARMLESS: Final = (f"{LOG}/", f"{EPOCHS}/", "switches/", "files/runs/", "files/claims/", "files/journal/")
 
 
-def of_scrub(report: ScrubReport, only: str | None, *, ends_findings: bool = True) -> Evidence:
+def of_scrub(report: ScrubReport, only: str | None, *, ends_findings: bool = True) -> LossEvidence:
     """Return what a scrub has found, or a repair of the store ``only``.
 
     Without ``ends_findings``, the result only adds to the record.
@@ -31,10 +31,10 @@ def of_scrub(report: ScrubReport, only: str | None, *, ends_findings: bool = Tru
         if keys := [each.key for each in defects if each.store == store and not each.key.startswith(_HARMLESS)]:
             results[STORE + store] = Damage(f"the scrub could not repair {_named(keys)} on {store}", found_by="scrub")
     is_complete = ends_findings and only is None and not report.away
-    return Evidence(lost, results, ("scrub", "verify") if is_complete else (), is_complete and not report.resumed)
+    return LossEvidence(lost, results, ("scrub", "verify") if is_complete else (), is_complete and not report.resumed)
 
 
-def of_verification(report: VerifyReport, *, deep: bool) -> Evidence:
+def of_verification(report: VerifyReport, *, deep: bool) -> LossEvidence:
     """Return what `threefold verify` has found. Missing copies are left out, because the DRaaS server makes them."""
     results = {
         STORE + store_of(each): Damage(f"{store_of(each)} has a damaged copy of {each.subject}", found_by="verify")
@@ -44,7 +44,7 @@ def of_verification(report: VerifyReport, *, deep: bool) -> Evidence:
     if report.wal_end is not None:
         results[f"{RUN}verify"] = INTACT
     has_read_all = deep and all(each.kind != "copy-unknown" for each in report.problems)
-    return Evidence(_by_subject(report.lost), results, ("verify",) if has_read_all else ())
+    return LossEvidence(_by_subject(report.lost), results, ("verify",) if has_read_all else ())
 
 
 def _by_subject(keys: Iterable[str]) -> dict[str, list[str]]:

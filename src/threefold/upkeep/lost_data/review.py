@@ -48,7 +48,7 @@ _LOG_REMEDY: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Evidence:
+class LossEvidence:
     """What a command has found (evidence.py).
 
     ``lost`` has, by subject, the keys of which no store had an intact copy. ``results`` is recorded as it is.
@@ -75,13 +75,16 @@ class ConfiguredSet(Protocol):
 
 
 async def review(
-    vault: Vault, warn: Callable[[str], None], evidence: Evidence | None = None, sets: Collection[ConfiguredSet] = ()
+    vault: Vault,
+    warn: Callable[[str], None],
+    evidence: LossEvidence | None = None,
+    sets: Collection[ConfiguredSet] = (),
 ) -> set[str]:
     """Assess the database and each set of files, record the results, and return the subjects with new damage.
 
     A failure does not fail the command that has done its own work: ``warn`` gets the reason.
     """
-    evidence = evidence or Evidence()
+    evidence = evidence or LossEvidence()
     try:
         before = await read_integrity(vault.stores, vault.keyring)
         found = {name: INTACT for name, each in before.subjects.items() if each.found_by in evidence.replaces}
@@ -122,7 +125,7 @@ async def _reported_as_stored(vault: Vault, sets: Collection[ConfiguredSet]) -> 
     return {FILES + each.name for each in sets if each.name in names}
 
 
-async def _assess(vault: Vault, subject: str, before: Damage, evidence: Evidence, *, was_stored: bool) -> Damage:
+async def _assess(vault: Vault, subject: str, before: Damage, evidence: LossEvidence, *, was_stored: bool) -> Damage:
     """Find out what one subject has lost. If the stores cannot tell, a lost object counts as needed now."""
     lost = evidence.lost.get(subject, ())
     suspects = {*lost} if evidence.is_complete else {*lost, *before.keys}

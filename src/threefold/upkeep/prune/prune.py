@@ -52,7 +52,7 @@ from threefold.upkeep.prune.full_stores import Rooms, announce
 from threefold.upkeep.prune.listing import union
 from threefold.upkeep.prune.mark_times import MarkTimes
 from threefold.upkeep.prune.pinning import keep_barriers
-from threefold.upkeep.prune.reachability import FORK_BYTES, Survey, deletable_now, gap_ends_after
+from threefold.upkeep.prune.reachability import FORK_BYTES, PruneSurvey, deletable_now, gap_ends_after
 from threefold.upkeep.prune.repack import Repack, RepackReport
 from threefold.upkeep.prune.sparse import Thresholds, plan_repack
 from threefold.upkeep.prune.survey import PREFIXES, Surveyor, SurveyResult, manifest_bytes, total_bytes, uniform_sizes
@@ -293,7 +293,7 @@ class Prune:
         await self._put(intent)
         return intent
 
-    async def _record_gaps(self, survey: Survey, to_delete: frozenset[str]) -> None:
+    async def _record_gaps(self, survey: PruneSurvey, to_delete: frozenset[str]) -> None:
         """Write to two stores where deleting these objects leaves gaps in the log. Raises Unavailable.
 
         An equal record is no reason to skip that: a killed run may have left it on one store.
@@ -321,7 +321,7 @@ class Prune:
             keys += [each.key for each in orphans if self._times.is_expired(each)]
         await self._delete_everywhere(keys)
 
-    async def _deletable(self, due: frozenset[str] | set[str], survey: Survey, report: PruneReport) -> set[str]:
+    async def _deletable(self, due: frozenset[str] | set[str], survey: PruneSurvey, report: PruneReport) -> set[str]:
         """Return the due keys that can be deleted now: not locked, and not referenced by a locked manifest.
 
         The locks that were found are added to ``report``.
@@ -332,7 +332,7 @@ class Prune:
         report.waits_for_locked += len(due - free - report.locked.keys())
         return free
 
-    async def _locked(self, keys: Collection[str], survey: Survey) -> dict[str, datetime]:
+    async def _locked(self, keys: Collection[str], survey: PruneSurvey) -> dict[str, datetime]:
         """Return those of ``keys`` that are under a retention lock, each with the time its last lock ends."""
         now = self._clock.now()
         room = asyncio.Semaphore(_MAX_CONCURRENT_LOCK_QUERIES)
@@ -350,12 +350,12 @@ class Prune:
         await asyncio.gather(*(ask(key, name) for key in sorted(keys) for name in sizes[key]))
         return found
 
-    def _already_deleted(self, mark: Mark, survey: Survey) -> set[str]:
+    def _already_deleted(self, mark: Mark, survey: PruneSurvey) -> set[str]:
         """Return the keys of the mark that no store lists."""
         return {key for key in mark.keys if not any(key in keys for keys in survey.listed.values())}
 
     async def _delete(
-        self, store: ObjectStore, to_delete: frozenset[str], survey: Survey, report: PruneReport, intent: Mark
+        self, store: ObjectStore, to_delete: frozenset[str], survey: PruneSurvey, report: PruneReport, intent: Mark
     ) -> None:
         """Delete the objects ``to_delete`` on one store, manifests first, and record the result in ``report``.
 

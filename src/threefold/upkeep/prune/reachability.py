@@ -68,7 +68,7 @@ Sizes = Mapping[str, Mapping[str, int]]  # key → store → bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class PruneSurvey:
     """What the stores hold, and which snapshots can be recovered."""
 
     summaries: Mapping[str, Summary]  # of all readable manifests
@@ -102,7 +102,7 @@ class PruneDecision:
 
 
 def decide_prune(
-    survey: Survey, policy: RetentionPolicy, now: datetime, *, fork_bytes: int = FORK_BYTES
+    survey: PruneSurvey, policy: RetentionPolicy, now: datetime, *, fork_bytes: int = FORK_BYTES
 ) -> PruneDecision:
     """Decide which snapshots the retention policy keeps, and which objects no kept snapshot needs.
 
@@ -142,7 +142,7 @@ def decide_prune(
     return found
 
 
-def _keep_other_revisions(found: PruneDecision, survey: Survey, replaced: set[str]) -> None:
+def _keep_other_revisions(found: PruneDecision, survey: PruneSurvey, replaced: set[str]) -> None:
     """Keep the usable revisions of each kept snapshot that no later revision has ``replaced`` yet."""
     staying = {original(name) for name in found.kept}
     for name in survey.summaries.keys() - replaced - survey.unusable.keys():
@@ -150,7 +150,7 @@ def _keep_other_revisions(found: PruneDecision, survey: Survey, replaced: set[st
             found.kept.setdefault(name, "until a later revision is complete on every store")
 
 
-def _keep_unusable(found: PruneDecision, survey: Survey, replaced: set[str], window_start: datetime) -> None:
+def _keep_unusable(found: PruneDecision, survey: PruneSurvey, replaced: set[str], window_start: datetime) -> None:
     """Keep the unusable snapshots that are within the retention window, or in a part with an undecided loss."""
     for name, why in survey.unusable.items():
         summary = survey.summaries[name]
@@ -162,7 +162,7 @@ def _keep_unusable(found: PruneDecision, survey: Survey, replaced: set[str], win
             found.kept[name] = _FOR_LOSS
 
 
-def _unneeded_packs(survey: Survey, staying: Collection[str]) -> set[str]:
+def _unneeded_packs(survey: PruneSurvey, staying: Collection[str]) -> set[str]:
     """Return the keys of the packs that none of the ``staying`` snapshots references."""
     needed = {key for name in staying for key in survey.packs_of[name]}
     named = {key for packs in survey.packs_of.values() for key in packs}
@@ -172,7 +172,7 @@ def _unneeded_packs(survey: Survey, staying: Collection[str]) -> set[str]:
     return {key for key in survey.listed["packs"] if key not in needed and (key in named or key < young)}
 
 
-def _pinned(survey: Survey, snapshots: Collection[str]) -> dict[str, str]:
+def _pinned(survey: PruneSurvey, snapshots: Collection[str]) -> dict[str, str]:
     """Return the pinned ones of these snapshots, each with that reason to keep it."""
     return {each: f"pinned as {', '.join(names)}" for each in snapshots if (names := survey.records.names_of(each))}
 
@@ -198,7 +198,7 @@ def _kept_for_fork(fork: tuple[int, int] | None, snapshots: Collection[Summary])
     return {newest.id: _FOR_FORK}
 
 
-def _wanted_log(survey: Survey, staying: Collection[str], replayed: Collection[str]) -> WalNeeds:
+def _wanted_log(survey: PruneSurvey, staying: Collection[str], replayed: Collection[str]) -> WalNeeds:
     """Return the log that the ``staying`` snapshots need. The ``replayed`` ones need all that is left after them."""
     originals = set(map(original, replayed))
     snapshots = [survey.summaries[name] for name in staying]
@@ -209,7 +209,7 @@ def _wanted_log(survey: Survey, staying: Collection[str], replayed: Collection[s
     return replace(needs, begins={**tails, **needs.begins})
 
 
-def _add_segments(found: PruneDecision, survey: Survey, wanted: WalNeeds, fork_bytes: int) -> None:
+def _add_segments(found: PruneDecision, survey: PruneSurvey, wanted: WalNeeds, fork_bytes: int) -> None:
     """Add the unneeded segments to ``found``. Each part of the log is decided separately."""
     usable = found.heads if wanted.singles else ()
     floor = _floor(survey, usable, fork_bytes)
@@ -224,7 +224,7 @@ def _add_segments(found: PruneDecision, survey: Survey, wanted: WalNeeds, fork_b
     found.singles = {each.id for each in wanted.singles if each.wal_begin < ends.get(each.part, 0)}
 
 
-def _floor(survey: Survey, usable: Collection[str], fork_bytes: int) -> Lsn:
+def _floor(survey: PruneSurvey, usable: Collection[str], fork_bytes: int) -> Lsn:
     """Return the LSN from which the protocol needs the log.
 
     No record spans the start of a ``usable`` snapshot, so no fork is before it. That spares a small database months of
@@ -236,7 +236,7 @@ def _floor(survey: Survey, usable: Collection[str], fork_bytes: int) -> Lsn:
     return Lsn(max(epoch_start - fork_bytes, by_snapshot, 0))
 
 
-def gap_ends_after(survey: Survey, deleted: Collection[str]) -> dict[int, int]:
+def gap_ends_after(survey: PruneSurvey, deleted: Collection[str]) -> dict[int, int]:
     """Return where the gaps of each part of the log end once these objects are deleted.
 
     Deleted log is a gap only if a snapshot before it remains.
@@ -249,7 +249,7 @@ def gap_ends_after(survey: Survey, deleted: Collection[str]) -> dict[int, int]:
     return ends
 
 
-def _revisions(survey: Survey) -> tuple[list[str], set[str]]:
+def _revisions(survey: PruneSurvey) -> tuple[list[str], set[str]]:
     """Choose for each usable snapshot the revision that a recovery uses.
 
     Returns the chosen revisions, and all revisions that they make redundant.
@@ -268,7 +268,7 @@ def _revisions(survey: Survey) -> tuple[list[str], set[str]]:
     return heads, replaced
 
 
-def deletable_now(survey: Survey, due: Collection[str], locked: Collection[str]) -> set[str]:
+def deletable_now(survey: PruneSurvey, due: Collection[str], locked: Collection[str]) -> set[str]:
     """Return the ``due`` keys that can be deleted although the ``locked`` objects stay.
 
     A locked manifest keeps its packs and its log: a store never holds a manifest whose packs were deleted there.

@@ -21,7 +21,7 @@ _MAX_PRUNE_DIFFERENCE_S: Final = 900.0
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class ClockComparison:
     """What the stores say about this machine's clock.
 
     ``differing`` has the seconds by which it is ahead of those stores that contradict it. ``confirming`` names the
@@ -49,12 +49,14 @@ class Comparison:
         return f"this machine's clock is {duration(abs(ahead_s))} {direction} that of {', '.join(self.differing)}"
 
 
-async def compare_clocks(settings: Settings, clock: Clock, max_difference_s: float = MAX_DIFFERENCE_S) -> Comparison:
+async def compare_clocks(
+    settings: Settings, clock: Clock, max_difference_s: float = MAX_DIFFERENCE_S
+) -> ClockComparison:
     """Ask each store for its time, with one request. A store that does not answer says nothing."""
     ahead = await seconds_ahead(store_configs(settings), clock)
     differing = {name: seconds for name, seconds in ahead.items() if abs(seconds) > max_difference_s}
     agreeing = ahead.keys() - differing.keys()
-    return Comparison(differing, frozenset(agreeing & stores_elsewhere(settings)))
+    return ClockComparison(differing, frozenset(agreeing & stores_elsewhere(settings)))
 
 
 async def policy_for_prune(settings: Settings, clock: Clock) -> RetentionPolicy:

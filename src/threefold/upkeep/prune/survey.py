@@ -42,7 +42,7 @@ from threefold.storage.vault.revisions import by_original, original
 from threefold.storage.vault.stored_copy_records import read_listed_records
 from threefold.upkeep.prune.file_sets import FileGarbage, FileSets
 from threefold.upkeep.prune.listing import union
-from threefold.upkeep.prune.reachability import FORK_BYTES, PruneDecision, Sizes, Survey, decide_prune
+from threefold.upkeep.prune.reachability import FORK_BYTES, PruneDecision, PruneSurvey, Sizes, decide_prune
 from threefold.upkeep.prune.wal_needs import ends_by_part, first_needed_lsns
 
 # Prune lists and deletes in this order. Its safety needs the manifests first.
@@ -56,7 +56,7 @@ Segments = Mapping[int, Sequence[tuple[str, ...]]]  # part of the log → its se
 class SurveyResult:
     """The result of a survey. ``away``: stores with an incomplete listing, with the reason."""
 
-    survey: Survey
+    survey: PruneSurvey
     verdict: PruneDecision
     away: Mapping[str, str]
     files: FileGarbage
@@ -127,7 +127,7 @@ class Surveyor:
         }
         losses = await StoredLosses(self._stores, self._keyring, self._clock).read(extent.earlier)
         fork = await StoredFork(self._stores, self._keyring, self._clock).read_open()
-        survey = Survey(
+        survey = PruneSurvey(
             summaries,
             packs_of,
             unreadable,
@@ -215,8 +215,8 @@ class Surveyor:
         return frozenset[str]().union(*(each.keys for each in marks.intents if each.key != own))
 
     async def _decide(
-        self, survey: Survey, segments: Segments, silent: Mapping[str, str]
-    ) -> tuple[Survey, PruneDecision]:
+        self, survey: PruneSurvey, segments: Segments, silent: Mapping[str, str]
+    ) -> tuple[PruneSurvey, PruneDecision]:
         """Decide which objects are unneeded, and confirm the kept snapshots by key. If one fails, decide again.
 
         A kept snapshot can make others redundant, and a listing does not prove that it is complete (invariant 2).
@@ -254,7 +254,7 @@ class Surveyor:
         few = {name for name, ends in places.items() if any(len(presence[pack].on) < QUORUM for pack in ends)}
         return lost, few - lost
 
-    async def _with_missing_log(self, names: Iterable[str], segments: Segments, survey: Survey) -> set[str]:
+    async def _with_missing_log(self, names: Iterable[str], segments: Segments, survey: PruneSurvey) -> set[str]:
         """Return the snapshots whose log, from start to stop, is not completely known to be on two stores.
 
         Queries two kinds of segments by key: the first of each snapshot, because prune deletes the log from its start
@@ -274,7 +274,7 @@ class Surveyor:
         few = {each for each, found in presence.items() if len(found.on) < QUORUM}
         return {name for name, parts in needed.items() if not few.isdisjoint(parts)}
 
-    async def _with_missing_manifest(self, heads: set[str], survey: Survey, silent: Mapping[str, str]) -> set[str]:
+    async def _with_missing_manifest(self, heads: set[str], survey: PruneSurvey, silent: Mapping[str, str]) -> set[str]:
         """Return the revisions among ``heads`` that may not replace an earlier revision yet.
 
         Their manifest is not intact on every store with a complete listing.
@@ -390,17 +390,17 @@ def _same_on_all(sizes: Mapping[str, int], stores: set[str]) -> bool:
     return stores <= sizes.keys() and len({sizes[name] for name in stores}) == 1
 
 
-def manifest_bytes(survey: Survey, names: Iterable[str]) -> dict[str, int]:
+def manifest_bytes(survey: PruneSurvey, names: Iterable[str]) -> dict[str, int]:
     """Return the size of each named snapshot's manifest: the largest that a store lists."""
     return {name: max(survey.listed["snapshots"][snapshot_key(name)].values()) for name in names}
 
 
-def uniform_sizes(survey: Survey) -> dict[str, int]:
+def uniform_sizes(survey: PruneSurvey) -> dict[str, int]:
     """Return the sizes of the packs whose listed copies all have the same size."""
     found = {key: set(sizes.values()) for key, sizes in survey.listed["packs"].items()}
     return {key: sizes.pop() for key, sizes in found.items() if len(sizes) == 1}
 
 
-def total_bytes(survey: Survey, keys: Sequence[str]) -> int:
+def total_bytes(survey: PruneSurvey, keys: Sequence[str]) -> int:
     """Add up the listed sizes of these objects over all stores."""
     return sum(sum(survey.listed[key.partition("/")[0]].get(key, {}).values()) for key in keys)

@@ -21,7 +21,7 @@ from collections import Counter
 from tests.system.simulation.production.log import Found
 from tests.system.simulation.production.machine import Disk, Machine, Wal
 from tests.system.simulation.production.stores import KEYRING
-from threefold.protect.production.succession import Cause, succession_from
+from threefold.protect.production.succession import SuccessionCause, succession_from
 from threefold.storage.quorum.documents import open_document
 
 FIRST_TITLE = "first server"
@@ -83,13 +83,13 @@ class Checker:
         machine, disk, in_flight = self._attempts[record.epoch]
         self.note(f"record {record.number}: {record.cause} by {machine} in epoch {record.epoch}")
         self.causes[record.cause] += 1
-        if record.cause not in {Cause.RECOVERY, Cause.TAKE_OVER}:
+        if record.cause not in {SuccessionCause.RECOVERY, SuccessionCause.TAKE_OVER}:
             return
         choices = self._open_choices(disk)
         if not choices:
             self._check_unasked(machine, disk, in_flight)
         self._former_titles |= {self.title, *disk.titles}
-        self.title = choices[-1] if record.cause == Cause.TAKE_OVER and choices else disk.server
+        self.title = choices[-1] if record.cause == SuccessionCause.TAKE_OVER and choices else disk.server
         self.title_record = key, body
         self.production = machine
         self._successor = disk.server, disk.timeline

@@ -17,13 +17,13 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.protect.leader.election import Contender
-from threefold.protect.leader.election_poll import Outcome, wait_for_leadership
+from threefold.protect.leader.election_poll import ElectionOutcome, wait_for_leadership
 from threefold.protect.leader.production_gate import NotProduction, ProductionGate
 from threefold.protect.leader.run import _TAKEOVER_TIMEOUTS, _WAITING_TAKEOVER_TIMEOUTS
 from threefold.protect.primary.active_site import ActiveSite
 from threefold.protect.primary.commit_wait import CommitReport
 from threefold.protect.production.judgement import Judgement
-from threefold.protect.production.standing import Role
+from threefold.protect.production.standing import ProductionRole
 from threefold.protect.reports.leader_beacon import PERIOD_S, LeaderStatus, read_leader, write_leader
 from threefold.storage.quorum.object_keys import epoch_key
 
@@ -87,9 +87,9 @@ class DraasServer:
             self._may_claim = self._may_begin_part = True
         if not self._may_claim or (new_part and not self._may_begin_part):
             outcome = await self._elect(link, new_part=new_part)
-            self._may_claim = outcome in {Outcome.AT_ONCE, Outcome.AFTER_WAIT}
+            self._may_claim = outcome in {ElectionOutcome.AT_ONCE, ElectionOutcome.AFTER_WAIT}
             self._may_begin_part = self._may_claim and new_part
-            if outcome is not Outcome.AT_ONCE:
+            if outcome is not ElectionOutcome.AT_ONCE:
                 return
         epoch = await self._begin(link, voters, seen)
         self._fenced, self._may_begin_part = 0, False
@@ -103,9 +103,11 @@ class DraasServer:
         await self._gate.judge(link, voters, found.compared_with(link.disk), after_fence=after_fence)
         self._gate.require_production()
 
-    async def _elect(self, link: Any, *, new_part: bool) -> Outcome:
+    async def _elect(self, link: Any, *, new_part: bool) -> ElectionOutcome:
         gate = self._gate
-        contender = Contender(gate.server.timeline, new_part, is_recovered=gate.standing.role is Role.CANDIDATE)
+        contender = Contender(
+            gate.server.timeline, new_part, is_recovered=gate.standing.role is ProductionRole.CANDIDATE
+        )
         outcome = await wait_for_leadership(
             self._deps,
             ActiveSite("", self._primary),
@@ -115,7 +117,7 @@ class DraasServer:
             fenced=self._fenced > 0,
             choice=gate.mark_of_choice,
         )
-        if outcome is Outcome.MET_PRODUCTION:
+        if outcome is ElectionOutcome.MET_PRODUCTION:
             await link.identify()
             await gate.remember_meeting(link)
         return outcome
@@ -224,5 +226,5 @@ class DraasServer:
 
     def _judged(self, judgement: Judgement) -> None:
         self._checker.note(f"{self._name} judges: {judgement.standing.role} {sorted(self._machine.disk.slots)}")
-        if judgement.standing.role is Role.COPY:
+        if judgement.standing.role is ProductionRole.COPY:
             self._checker.on_copy(self._machine)

@@ -19,7 +19,7 @@ from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.leader import election_poll, production_gate
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production import judgement
-from threefold.protect.production.origin import Origin, server_of
+from threefold.protect.production.origin import RecoveryOrigin, server_of
 
 SYSTEM = 7
 SLOT = "threefold"
@@ -34,7 +34,7 @@ class Disk:
     titles: frozenset[str]
     wal: Wal = ()
     timeline: int = 1
-    origin: Origin | None = None
+    origin: RecoveryOrigin | None = None
     slots: frozenset[str] = frozenset()
     knowledge: Knowledge = field(default_factory=Knowledge)
     has_patroni: bool = False

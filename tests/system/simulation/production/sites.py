@@ -21,7 +21,7 @@ from tests.system.simulation.production.stores import KEYRING, Line, Stores
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.production_choice import choose_as_production
 from threefold.protect.production.judgement import judge_primary
-from threefold.protect.production.origin import Origin
+from threefold.protect.production.origin import RecoveryOrigin
 from threefold.protect.reports.leader_beacon import read_leader, sequence
 from threefold.recover.point.origin_reading import read_chain
 
@@ -92,7 +92,9 @@ class Sites:
         chain = await read_chain(vault)
         leader = await read_leader(line.stores, KEYRING)
         successions = None if chain is None else len(chain)
-        origin = Origin(server, successions, (found.part, len(found.whole)), sequence(leader) if leader else (0, 0))
+        origin = RecoveryOrigin(
+            server, successions, (found.part, len(found.whole)), sequence(leader) if leader else (0, 0)
+        )
         timeline = max([self.log.highest_timeline, *(each.timeline for each in chain or ())]) + 1
         wal = found.whole[: len(found.whole) - earlier]
         return self.add(Disk(frozenset({server}), wal, timeline, origin), f"recovered with {origin}")

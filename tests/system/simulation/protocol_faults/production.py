@@ -12,7 +12,7 @@ from threefold.protect.files.storing import primary_link
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.leader.production_gate import ProductionGate
 from threefold.protect.production import standing, stored_chain
-from threefold.protect.production.standing import Role, Standing
+from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.production.succession import completed, next_choice
 
 
@@ -84,7 +84,7 @@ def relies_on_a_mark_under_patroni() -> Any:
 
 
 def guard_ignores_the_chain() -> Any:
-    return patch.object(Knowledge, "standing", lambda *_: Standing(Role.PRODUCTION))
+    return patch.object(Knowledge, "standing", lambda *_: Standing(ProductionRole.PRODUCTION))
 
 
 def guard_needs_two_stores() -> Any:

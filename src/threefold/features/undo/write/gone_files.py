@@ -30,7 +30,14 @@ from threefold.protect.files.restoring.in_place import live_root, version_at, wi
 from threefold.protect.files.restoring.restore import restore_files
 from threefold.protect.files.rows.queries import has_tables
 from threefold.protect.files.rows.referenced_set import ReferencedSet
-from threefold.protect.files.rows.references import Fault, Folder, Reference, batches, normalised, read_only
+from threefold.protect.files.rows.references import (
+    Reference,
+    ReferencedFolder,
+    ReferenceFault,
+    batches,
+    normalised,
+    read_only,
+)
 from threefold.protect.files.sources.folder import followed_folders
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment, as_tree
@@ -38,12 +45,12 @@ from threefold.storage.files.version import Kind, Version, shown
 
 _EXAMPLES: Final = 20
 _STATES: Final = {
-    Fault.MISSING: FileState.LOST,  # a missing file counts as lost until it is found in the stores
-    Fault.SIZE: FileState.DIFFERENT,
-    Fault.CHECKSUM: FileState.DIFFERENT,
-    Fault.OUTSIDE: FileState.UNKNOWN,
-    Fault.INVALID: FileState.UNKNOWN,
-    Fault.UNREADABLE: FileState.UNKNOWN,
+    ReferenceFault.MISSING: FileState.LOST,  # a missing file counts as lost until it is found in the stores
+    ReferenceFault.SIZE: FileState.DIFFERENT,
+    ReferenceFault.CHECKSUM: FileState.DIFFERENT,
+    ReferenceFault.OUTSIDE: FileState.UNKNOWN,
+    ReferenceFault.INVALID: FileState.UNKNOWN,
+    ReferenceFault.UNREADABLE: FileState.UNKNOWN,
 }
 
 
@@ -165,7 +172,7 @@ class GoneFiles:
         if not references:
             return
         self.progress.step("check-files", f"looking for the rows' files in {files.name}")
-        folder = Folder(live_root(files), follow=files.follow)
+        folder = ReferencedFolder(live_root(files), follow=files.follow)
         states |= await asyncio.to_thread(_faulty, folder, references)
         if not (gone := [each for each, state in states.items() if state is FileState.LOST]):
             return
@@ -196,13 +203,13 @@ class GoneFiles:
         states |= {each: wrong.get(each, FileState.RESTORED) for each in written}
 
 
-def _faulty(folder: Folder, references: Sequence[Reference]) -> dict[Reference, FileState]:
+def _faulty(folder: ReferencedFolder, references: Sequence[Reference]) -> dict[Reference, FileState]:
     """Examine the referenced files in ``folder``, and return the state of each that is not as its row says."""
     return {each: _STATES[fault] for each in references if (fault := folder.examine(each))}
 
 
 async def _versions_for(
-    catalogue: Catalogue, moment: Moment, folder: Folder, reference: Reference
+    catalogue: Catalogue, moment: Moment, folder: ReferencedFolder, reference: Reference
 ) -> dict[bytes, Version]:
     """Return the stored versions that have to be restored, by path, so that a row finds its gone file again.
 
@@ -221,7 +228,7 @@ async def _versions_for(
 
 
 async def _from_other_database(
-    catalogue: Catalogue, moment: Moment, folder: Folder, reference: Reference
+    catalogue: Catalogue, moment: Moment, folder: ReferencedFolder, reference: Reference
 ) -> dict[bytes, Version]:
     """Look for a gone file in the folders of the set's other databases, because its database may have been renamed.
 

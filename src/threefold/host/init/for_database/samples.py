@@ -23,7 +23,15 @@ from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.sql import read_only_session
-from threefold.protect.files.rows.references import Fault, Findings, Folder, Reference, batches, normalised, read_only
+from threefold.protect.files.rows.references import (
+    Findings,
+    Reference,
+    ReferencedFolder,
+    ReferenceFault,
+    batches,
+    normalised,
+    read_only,
+)
 from threefold.protect.files.sources.source import excluding
 
 _SAMPLE_ROWS: Final = 200
@@ -124,11 +132,11 @@ class Lookup:
     root: Path
     own: Sequence[Path] = ()
 
-    def folder_for(self, rows: Sequence[Reference]) -> Folder:
+    def folder_for(self, rows: Sequence[Reference]) -> ReferencedFolder:
         """Follow each link that leads out of the folder, and behind which a row has its file."""
-        folder = Folder(self.root)
+        folder = ReferencedFolder(self.root)
         for row in rows:
-            if len(folder.follow) < MAX_FOLLOWED and folder.examine(row, checksums=False) is Fault.OUTSIDE:
+            if len(folder.follow) < MAX_FOLLOWED and folder.examine(row, checksums=False) is ReferenceFault.OUTSIDE:
                 wider = self._following(folder, row.path)
                 folder = folder if wider.examine(Reference(row.path)) else wider
         return folder
@@ -147,7 +155,7 @@ class Lookup:
         except OSError:
             return Survey(complete=False)
 
-    def _following(self, folder: Folder, path: bytes) -> Folder:
+    def _following(self, folder: ReferencedFolder, path: bytes) -> ReferencedFolder:
         """Add the links on the way to this path, as far as the settings can name them."""
         names = [each for each in os.fsdecode(path).removeprefix(f"{self.root}/").split("/") if each not in {"", "."}]
         for count in range(1, len(names) + 1):
@@ -162,7 +170,7 @@ class Lookup:
         return folder
 
 
-def compare(folder: Folder, rows: Sequence[Reference]) -> Findings:
+def compare(folder: ReferencedFolder, rows: Sequence[Reference]) -> Findings:
     """Compare each row with its file."""
     clock, findings = SystemClock(), Findings()
     until = clock.monotonic() + _CHECKSUMS_S

@@ -29,11 +29,11 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural
 from threefold.protect.files.later.placing import Placer, staged_name, staging_lost
-from threefold.protect.files.later.record import OPEN_FOLDER, Mark, RecordWriter, State
-from threefold.protect.files.restoring.attributes import OwnerRule, Owners, default_rule
+from threefold.protect.files.later.record import OPEN_FOLDER, PathMark, RecordWriter, State
+from threefold.protect.files.restoring.attributes import OwnerMapping, OwnerRule, default_rule
 from threefold.protect.files.restoring.disk import Folders, status_of
 from threefold.protect.files.restoring.restore import Existing, restore_files, sync_files
-from threefold.protect.files.restoring.result import Listing, Restored
+from threefold.protect.files.restoring.result import PathTally, Restored
 from threefold.protect.files.restoring.room import free_bytes
 from threefold.protect.files.restoring.sweep import entries_below
 from threefold.protect.files.sources.changes import ancestors
@@ -122,7 +122,7 @@ def begin(record: RecordWriter, state: State) -> None:
     if record.state is None:
         for each in entries_below(bytes(record.root), b"", excluding(())):
             if each.path:
-                record.add([(Mark.UNOWNED if each.kind is Kind.FOLDER else Mark.PLACED).of(each.path)])
+                record.add([(PathMark.UNOWNED if each.kind is Kind.FOLDER else PathMark.PLACED).of(each.path)])
             if each.path and each.kind is Kind.FOLDER:
                 _open_to_application(record.top, each.path)
     elif record.state.data_dir not in {"", state.data_dir}:
@@ -199,7 +199,7 @@ class _Filling:
         self.result, self.files_left, self.bytes_left = Restored(), 0, 0
         self._record, self._catalogue, self._moment, self._queue, self._rule = record, catalogue, moment, queue, rule
         self._state = record.state or State()
-        self._owners = Owners(lambda: rule)
+        self._owners = OwnerMapping(lambda: rule)
         self.placer = Placer(record, staging, queue.folder, self._owners, self.result)
         self._namer = FileNamer(catalogue.stores.keyring)
         self._reserve = min(_MAX_RESERVE_BYTES, (free_bytes(staging) or 0) // 20)
@@ -343,7 +343,7 @@ def _count(version: Version, why: Why, result: Restored) -> None:
         result.files, result.size = result.files + 1, result.size + version.size
         result.newest_us = max(result.newest_us, version.changed_us)
     if why is not Why.CURRENT and version.kind is not Kind.FOLDER:
-        result.extra.setdefault(why, Listing()).add(version.path)
+        result.extra.setdefault(why, PathTally()).add(version.path)
 
 
 def _add_staging(result: Restored, done: Restored, path_of: Callable[[bytes], bytes]) -> None:
@@ -366,7 +366,7 @@ def _add_accounts(result: Restored, done: Restored) -> None:
     result.renumbered = list(dict.fromkeys((*result.renumbered, *done.renumbered)))
 
 
-def _recreated_notes(folders: Listing) -> list[str]:
+def _recreated_notes(folders: PathTally) -> list[str]:
     """Return the note for the user about folders that the application had removed and that were created again."""
     note = (
         f"the application removed or renamed {plural(folders.count, 'folder')} that still lacked files; "
@@ -375,7 +375,7 @@ def _recreated_notes(folders: Listing) -> list[str]:
     return [note] if folders.count else []
 
 
-def _uncertain_notes(files: Listing) -> list[str]:
+def _uncertain_notes(files: PathTally) -> list[str]:
     """Return the note for the user about missing files whose move was interrupted, if there are any."""
     note = (
         f"the interruption came during the move of {plural(files.count, 'file')}. What is missing now counts as "

@@ -22,10 +22,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.protect.files.later.record import OPEN_FOLDER, Mark, RecordWriter, State, fingerprint, staged_mark
+from threefold.protect.files.later.record import OPEN_FOLDER, PathMark, RecordWriter, State, fingerprint, staged_mark
 from threefold.protect.files.restoring import disk
-from threefold.protect.files.restoring.attributes import AttributeWriter, Owners
-from threefold.protect.files.restoring.result import Listing, Restored
+from threefold.protect.files.restoring.attributes import AttributeWriter, OwnerMapping
+from threefold.protect.files.restoring.result import PathTally, Restored
 from threefold.protect.files.sources.source import LATER_STAGING
 from threefold.storage.files.version import Version
 
@@ -38,7 +38,7 @@ _APPLICATIONS_OWN: Final = "the application has written this path since, so the 
 
 def staged_name(path: bytes) -> bytes:
     """Return the name that a path's file has in the staging folder: a digest, as that folder has no subfolders."""
-    return Mark.PLACED.of(path).hex().encode()
+    return PathMark.PLACED.of(path).hex().encode()
 
 
 def staging_lost() -> Unavailable:
@@ -73,10 +73,10 @@ class Placer:
         record: RecordWriter,
         staging: int,
         folder_version: Callable[[bytes], Version],
-        owners: Owners,
+        owners: OwnerMapping,
         result: Restored,
     ) -> None:
-        self.recreated, self.uncertain = Listing(), Listing()
+        self.recreated, self.uncertain = PathTally(), PathTally()
         self._known_folders: set[bytes] = set()  # folders known as placed; this saves a query for each file
         self._staged_mark = partial(staged_mark, staging=record.state.staging if record.state else 0)
         self._record, self._staging, self._folder_version = record, staging, folder_version
@@ -90,13 +90,13 @@ class Placer:
         """
         marks, path = self._record.marks, version.path
         if self._staged_mark(path) not in marks:
-            return Mark.PLACED.of(path) in marks
+            return PathMark.PLACED.of(path) in marks
         if self.is_staged(path):
             return False
-        if Mark.PLACED.of(path) not in marks:
+        if PathMark.PLACED.of(path) not in marks:
             if not os.path.lexists(os.fsencode(self._record.root) + b"/" + path):
                 self.uncertain.add(path)
-            self._record.add([Mark.PLACED.of(path)])
+            self._record.add([PathMark.PLACED.of(path)])
         return True
 
     def forget_staged(self) -> None:
@@ -136,7 +136,7 @@ class Placer:
     def leave_to_application(self, path: bytes) -> None:
         """Give up a file whose path the application has used: report a conflict, and mark the path as placed."""
         self._result.conflicts.add(path, _APPLICATIONS_OWN)
-        self._record.add([self._staged_mark(path), Mark.PLACED.of(path)])
+        self._record.add([self._staged_mark(path), PathMark.PLACED.of(path)])
         self._discard(path)
 
     def _discard(self, path: bytes) -> None:
@@ -146,7 +146,7 @@ class Placer:
 
     def place_folder(self, version: Version) -> None:
         """Create a folder and those above it, unless the record says that it was placed before."""
-        if Mark.PLACED.of(version.path) not in self._record.marks:
+        if PathMark.PLACED.of(version.path) not in self._record.marks:
             self._attempt(lambda each: os.close(self._open_folder(each.path)), version)
 
     def finish_folder(self, version: Version) -> None:
@@ -198,7 +198,7 @@ class Placer:
             return
         finally:
             os.close(folder)
-        marks = [Mark.PLACED.of(version.path)]
+        marks = [PathMark.PLACED.of(version.path)]
         if found is not None and _without_ctime(found) == _without_ctime(written):
             marks.append(fingerprint(version, found.st_ino, found.st_ctime_ns, found.st_mtime_ns))
         self._record.add(marks)
@@ -223,7 +223,7 @@ class Placer:
         result.
         """
         marks = self._record.marks
-        was_placed = path in self._known_folders or Mark.PLACED.of(path) in marks
+        was_placed = path in self._known_folders or PathMark.PLACED.of(path) in marks
         if was_placed and len(self._known_folders) < _MAX_KNOWN_FOLDERS:
             self._known_folders.add(path)
         try:
@@ -235,10 +235,10 @@ class Placer:
                     self.recreated.add(path)
             folder = os.open(name, OPEN_FOLDER, dir_fd=parent)
         try:
-            if not was_placed and Mark.UNOWNED.of(path) in marks:
+            if not was_placed and PathMark.UNOWNED.of(path) in marks:
                 self._apply_attributes(folder, path)
             if not was_placed:
-                self._record.add([Mark.PLACED.of(path)])
+                self._record.add([PathMark.PLACED.of(path)])
         except OSError:
             os.close(folder)
             raise

@@ -39,7 +39,7 @@ _DIGEST_BYTES: Final = 16
 _READ_BYTES: Final = 2**20
 
 
-class Mark(Enum):
+class PathMark(Enum):
     """What the restore has recorded about a path."""
 
     PLACED = b"placed"  # the path belongs to the application: if it is missing now, the application has deleted it
@@ -89,7 +89,7 @@ class State:
     recovery: str = ""
 
 
-class Marks:
+class PathMarks:
     """The marks of a record, including those that are appended later. For one thread at a time.
 
     ``descriptor`` is that of their file, which this object closes. It is None for an unreadable file, which has no
@@ -144,7 +144,7 @@ class RecordWriter:
                 )
             os.fchmod(self._folder, 0o755)
             self._marks = self._create(_MARKS, os.O_RDWR | os.O_APPEND)
-            self.marks = Marks(self._marks)
+            self.marks = PathMarks(self._marks)
             stack.callback(self.marks.close)
             wait_for_lock(self._marks)  # a reader holds it only for a moment
             size = os.fstat(self._marks).st_size
@@ -193,11 +193,11 @@ def read_state(root: Path) -> State | None:
         return State() if os.path.lexists(root / os.fsdecode(LATER_RECORD)) else None
 
 
-def read_marks(root: Path) -> Marks:
+def read_marks(root: Path) -> PathMarks:
     """Open the marks of the restore in a set's root. The caller closes them. An unreadable record has none."""
     with suppress(OSError), _opened_record(root) as folder, disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened:
-        return Marks(os.dup(opened[0]))
-    return Marks(None)
+        return PathMarks(os.dup(opened[0]))
+    return PathMarks(None)
 
 
 def restore_left(root: Path) -> RestoreLeft | None:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from threefold.kernel.output import words
 from threefold.protect.files.reporting.gaps import MassChange
-from threefold.protect.files.sources.changes import HAS_KEY, UNREADABLE_MAX, Change, is_within
+from threefold.protect.files.sources.changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
 from threefold.storage.files.version import Kind, Version, shown
 
@@ -104,7 +104,7 @@ class BusyFiles:
         self.awaited.discard(path)
 
 
-class Condition:
+class SetObservations:
     """What the agent has observed about one set: its size, its busy and unreadable files, and mass changes.
 
     It outlasts the set's keepers. Times are those of the primary's clock.
@@ -117,7 +117,7 @@ class Condition:
         self.mass_change: MassChange | None = None
         self.is_empty_bucket = False
         self.failure: FilesProblem | None = None
-        self.unreadable: dict[bytes, tuple[Change, str]] = {}
+        self.unreadable: dict[bytes, tuple[PathChange, str]] = {}
         self._location = location
         self._window_us = self._window_files = self._moved = self._first_lost_us = 0
         self._lost: set[bytes] = set()
@@ -128,7 +128,7 @@ class Condition:
         """Note that the administrator has accepted the loss of this many files, so their deletion is no mass change."""
         self._accepted += files
 
-    def cannot_read(self, change: Change, error: OSError) -> None:
+    def cannot_read(self, change: PathChange, error: OSError) -> None:
         """Remember a path as unreadable, with its change and the reason, unless `UNREADABLE_MAX` are known already."""
         if len(self.unreadable) < UNREADABLE_MAX:
             self.unreadable.setdefault(change.path, (change, error.strerror or str(error)))

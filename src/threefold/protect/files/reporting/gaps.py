@@ -1,7 +1,7 @@
 """Describes the gaps in the protection of a set, for `threefold status` and for a later recovery. Pure.
 
-Both get their text from the same `Gap`, so they say the same. The agent's beacon has the present gaps as problems. The
-journal has each as a notice with its period.
+Both get their text from the same `ProtectionGap`, so they say the same. The agent's beacon has the present gaps as
+problems. The journal has each as a notice with its period.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class MassChange(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Observed:
+class ObservedSet:
     """The facts about a set from which its gaps are derived.
 
     ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
@@ -75,7 +75,7 @@ class Observed:
     more_watches: str = ""  # how to get them, if commits do not wait for the folders that have none
 
 
-class Gap(NamedTuple):
+class ProtectionGap(NamedTuple):
     """One limit of a set's protection, with the ``text`` and the ``hint`` for people.
 
     ``key`` is the value of the setting `accept` that accepts it, or "" if it cannot be accepted. ``since_us`` is 0 if
@@ -111,7 +111,7 @@ class GapBook:
         self._lasting = {(each.kind, each.path): each for each in summary.notices.values() if not each.until_us}
         self._unsent: dict[object, SetNotice] = {}
         self._sent_volumes = summary.volumes
-        self._observed: Observed | None = None
+        self._observed: ObservedSet | None = None
 
     @property
     def has_news(self) -> bool:
@@ -126,14 +126,14 @@ class GapBook:
         """Record the period in which no agent watched the set, whose changes the first scan of this run finds."""
         self._record(SetNotice(NoticeKind.UNSEEN, "", self._run, since_us, until_us, self._line))
 
-    def update(self, observed: Observed, began_us: int, now_us: int) -> None:
+    def update(self, observed: ObservedSet, began_us: int, now_us: int) -> None:
         """Derive the gaps from the set's present state, and update the beacon's sentences and the journal's notices.
 
         ``began_us`` is the time of the changes that have led to this state, at which a new gap begins.
         """
         if observed == self._observed:
             return
-        self._observed, noticed, problems, accepted = observed, list[Gap](), [], []
+        self._observed, noticed, problems, accepted = observed, list[ProtectionGap](), [], []
         for kind, of_kind in groupby(self._gaps(observed), lambda gap: gap.kind):
             gaps = list(of_kind)
             left = [each for each in gaps if each.key and self._is_accepted(each.key)]
@@ -155,7 +155,7 @@ class GapBook:
         self._unsent, self._sent_volumes = {}, volumes
         return replace(entry, notices=notices, volumes=volumes if changed else None)
 
-    def _keep_lasting(self, gaps: Iterable[Gap], began_us: int, now_us: int) -> None:
+    def _keep_lasting(self, gaps: Iterable[ProtectionGap], began_us: int, now_us: int) -> None:
         """Bring the lasting notices in line with the present ``gaps``, and queue each change for the journal.
 
         A new gap begins a notice, by default at ``began_us``. A notice whose gap is gone ends at ``now_us``.
@@ -192,7 +192,7 @@ class GapBook:
         """Queue a new or changed notice for the next entry of the journal."""
         self._unsent[notice.identity] = notice
 
-    def _gaps(self, observed: Observed) -> Iterator[Gap]:
+    def _gaps(self, observed: ObservedSet) -> Iterator[ProtectionGap]:
         """Yield all gaps that follow from the set's state, those of one kind together."""
         yield from map(self._missing, observed.missing)
         if (mass := self._mass_change(observed.mass_change)) and not self._is_accepted(mass.key):
@@ -208,18 +208,20 @@ class GapBook:
                 "the kernel has too few inotify watches, so some folders are only scanned: commits do not wait for "
                 "them, and their changes since a scan may be missing"
             )
-            yield Gap(NoticeKind.UNWATCHED, "", text, observed.more_watches)
+            yield ProtectionGap(NoticeKind.UNWATCHED, "", text, observed.more_watches)
         if observed.is_scanned:
-            yield Gap(NoticeKind.SCANNED, "", "the set is scanned, so the changes since a scan may be missing")
+            yield ProtectionGap(
+                NoticeKind.SCANNED, "", "the set is scanned, so the changes since a scan may be missing"
+            )
 
-    def _missing(self, missing: Missing) -> Gap:
+    def _missing(self, missing: Missing) -> ProtectionGap:
         """Describe the gap of a place that is absent, or has changed to a volume that lacks stored files."""
         path, kept = shown(missing.path), plural(missing.files, "stored file")
         place = f"{self._location}/{path}" if path else self._location
         if missing.is_absent:
             text = f"{place} is missing" + (f"; the stores keep its {kept}" if missing.files else "")
             hint = "is its volume mounted, and is `path` in [[files]] right?"
-            return Gap(NoticeKind.MISSING, path, text, hint, "", missing.since_us)
+            return ProtectionGap(NoticeKind.MISSING, path, text, hint, "", missing.since_us)
         key = self._key(NoticeKind.MISSING, missing.path, missing.since_us)
         text = (
             f"{place} has changed to another volume or folder, where {kept} {'is' if missing.files == 1 else 'are'} "
@@ -229,9 +231,9 @@ class GapBook:
             f"if that is the wrong volume, mount the right one. To bring the files here: threefold files restore "
             f"{self._name} --in-place. To count them as deleted, {accept_hint(key)}"
         )
-        return Gap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
+        return ProtectionGap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
 
-    def _mass_change(self, mass: MassChange | None) -> Gap | None:
+    def _mass_change(self, mass: MassChange | None) -> ProtectionGap | None:
         """Describe the newest mass change as a gap, or return None if there is none.
 
         That of an earlier run lasts until it is accepted, unless a recovery has gone back in time since.
@@ -252,9 +254,9 @@ class GapBook:
             f"until they expire, the earlier versions are kept: threefold files restore {self._name} --at "
             f"{_second(since_us)} --into DIR; if the change was intended, {accept_hint(key)}"
         )
-        return Gap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
+        return ProtectionGap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
 
-    def _link(self, path: bytes, target: bytes, to_follow: str) -> Gap:
+    def _link(self, path: bytes, target: bytes, to_follow: str) -> ProtectionGap:
         """Describe the gap of a link that leads out of the set.
 
         ``to_follow`` lists the links for the hint's setting.
@@ -262,16 +264,16 @@ class GapBook:
         key, name = self._key(NoticeKind.LINK, path), shown(path)
         text = f"the link {name} leads out of the set, to {shown(target)}, which is not protected"
         hint = f"to protect it, add follow = [{to_follow}] to the set in [[files]]; or {accept_hint(key)}"
-        return Gap(NoticeKind.LINK, name, text, hint, key)
+        return ProtectionGap(NoticeKind.LINK, name, text, hint, key)
 
-    def _open(self, path: bytes, since_us: int) -> Gap:
+    def _open(self, path: bytes, since_us: int) -> ProtectionGap:
         """Describe the gap of a file that has been written to since ``since_us``, and stays open."""
         key, name = self._key(NoticeKind.OPEN, path), shown(path)
         text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
         hint = f"{_exclude_hint([path])}; or " if path else ""
-        return Gap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
+        return ProtectionGap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
 
-    def _busy(self, path: bytes) -> Gap:
+    def _busy(self, path: bytes) -> ProtectionGap:
         """Describe the gap of a large file that changes all the time, and that commits do not wait for."""
         key, name = self._key(NoticeKind.BUSY, path), shown(path)
         text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
@@ -279,7 +281,7 @@ class GapBook:
             f"{_exclude_hint([path])}; if commits must wait for it, also give it a "
             f"[[files]] table of its own; or {accept_hint(key)}"
         )
-        return Gap(NoticeKind.BUSY, name, text, hint, key)
+        return ProtectionGap(NoticeKind.BUSY, name, text, hint, key)
 
     def _key(self, kind: NoticeKind, path: bytes, event_us: int = 0) -> str:
         """Return the value with which the setting `accept` accepts a gap, such as ``link:uploads/old``.
@@ -289,14 +291,14 @@ class GapBook:
         return f"{kind}:{self._name}{'/' * bool(path)}{shown(path)}" + (f"@{_second(event_us)}" if event_us else "")
 
 
-def _summary(gaps: Sequence[Gap]) -> str:
+def _summary(gaps: Sequence[ProtectionGap]) -> str:
     """Describe several gaps of one kind in a sentence: the text of the first, and the paths of the next ones."""
     others = [each.path for each in gaps[1:]]
     more = f" and {len(others) - _MAX_NAMED:,} more" if len(others) > _MAX_NAMED else ""
     return gaps[0].text + (f" (also {', '.join(others[:_MAX_NAMED])}{more})" if others else "")
 
 
-def _limited(gaps: Sequence[Gap]) -> Sequence[Gap]:
+def _limited(gaps: Sequence[ProtectionGap]) -> Sequence[ProtectionGap]:
     """Limit the gaps of one kind for the journal. The last one represents all further ones, and so the whole set."""
     if len(gaps) <= _MAX_NOTICES:
         return gaps

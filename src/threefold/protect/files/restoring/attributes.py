@@ -39,7 +39,7 @@ class OwnerRule(StrEnum):
     NUMBER = "number"
 
 
-class Attributes(NamedTuple):
+class TargetAttributes(NamedTuple):
     """The mode, owner, time and extended attributes that a restored entry gets, with the numbers of this machine.
 
     ``extended`` is packed. It is None if the version does not say which extended attributes the entry had.
@@ -65,7 +65,7 @@ def default_rule(catalogue: Catalogue, target: Path) -> OwnerRule:
     return OwnerRule.NUMBER if by_number else OwnerRule.NAME
 
 
-class Owners:
+class OwnerMapping:
     """Finds the accounts of this machine for the owners in one restore. For one thread at a time.
 
     ``rule`` is called only if a name has another number here, and ``renumbered`` lists those names. ``unknown`` has the
@@ -84,7 +84,7 @@ class Owners:
         """Return whether the stored numbers are kept where a name has another number on this machine."""
         return self._rule() is OwnerRule.NUMBER
 
-    def attributes(self, version: Version) -> Attributes:
+    def attributes(self, version: Version) -> TargetAttributes:
         """Return the mode, owner, time and extended attributes that a version gets on this machine.
 
         A file gets privileges (set-id bits, capabilities) only for a number that has the stored name here, because the
@@ -100,7 +100,7 @@ class Owners:
             extended = _OMITTED
         elif version.attributes:
             extended = self._extended(version.attributes, privileged=same_user and same_group)
-        return Attributes(mode, uid, gid, version.mtime_ns, extended)
+        return TargetAttributes(mode, uid, gid, version.mtime_ns, extended)
 
     def _translated(self, packed: bytes, *, privileged: bool) -> bytes:
         """Rewrite packed extended attributes for this machine: the accounts in the ACLs get their numbers here.
@@ -171,7 +171,7 @@ class AttributeWriter:
             with self._lock:
                 self._result.without_set_id += 1
 
-    def apply(self, descriptor: int, wanted: Attributes, path: bytes | None) -> None:
+    def apply(self, descriptor: int, wanted: TargetAttributes, path: bytes | None) -> None:
         """Give an open file or folder its owner, extended attributes, mode and time, as far as this user may.
 
         An entry with another owner gets no set-id bits, which would grant that owner's rights, and no capabilities.
@@ -191,7 +191,7 @@ class AttributeWriter:
             mode = self._apply_extended(descriptor, wanted.extended, mode, path, owned=owned)
         self._apply_mode_and_time(descriptor, wanted, mode, path)
 
-    def apply_beside_own(self, descriptor: int, wanted: Attributes, names: list[bytes], path: bytes) -> None:
+    def apply_beside_own(self, descriptor: int, wanted: TargetAttributes, names: list[bytes], path: bytes) -> None:
         """Correct the owner, mode and time of a file that keeps its own extended attributes, which the stores lack.
 
         ``names`` lists those attributes. An ACL includes the mode, so a file with one keeps its permissions. Each
@@ -210,7 +210,7 @@ class AttributeWriter:
             with self._lock:
                 self._result.without_attributes.add(path, _described((attributes.CAPABILITY, "")))
 
-    def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
+    def apply_to_link(self, folder: int, name: bytes, wanted: TargetAttributes) -> None:
         """Give the symbolic link ``name`` in ``folder`` its owner and time, without following it."""
         try:
             os.chown(name, wanted.uid, wanted.gid, dir_fd=folder, follow_symlinks=False)
@@ -218,7 +218,7 @@ class AttributeWriter:
             self._refuse(error, counted=True)
         os.utime(name, ns=(wanted.mtime_ns, wanted.mtime_ns), dir_fd=folder, follow_symlinks=False)
 
-    def _apply_mode_and_time(self, descriptor: int, wanted: Attributes, mode: int, path: bytes | None) -> None:
+    def _apply_mode_and_time(self, descriptor: int, wanted: TargetAttributes, mode: int, path: bytes | None) -> None:
         """Set ``mode`` and the wanted mtime on an open entry.
 
         Set-id bits that are refused are left out, and counted.
@@ -267,7 +267,7 @@ class AttributeWriter:
             self._result.wrong_owners += counted
 
 
-def has_extended(descriptor: int, wanted: Attributes) -> bool:
+def has_extended(descriptor: int, wanted: TargetAttributes) -> bool:
     """Return whether an entry already has the wanted extended attributes, and no surplus one. Raises OSError."""
     if wanted.extended is None:
         return True

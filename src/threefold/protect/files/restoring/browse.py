@@ -29,7 +29,7 @@ class SetSummary:
 
 
 @dataclass(slots=True)
-class Entry:
+class BrowsedEntry:
     """A line of a folder's list. A folder has the sum of its files, and the newest time."""
 
     path: bytes  # in the set
@@ -132,7 +132,7 @@ def summary(catalogue: Catalogue, at: datetime | None, max_paths: int = NO_LIMIT
 
 def entries(
     catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b"", max_paths: int = NO_LIMIT
-) -> Iterator[Entry]:
+) -> Iterator[BrowsedEntry]:
     """Yield the lines of a folder's list at a time, from the path ``start`` on, including the deleted entries.
 
     At most ``max_paths`` are read of each subfolder to sum up its files.
@@ -148,7 +148,7 @@ def entries(
             if entry:
                 yield entry
             kind = version.kind if version.path == prefix + name else Kind.FOLDER
-            entry, read = Entry(prefix + name, shown(name), kind, bool(deleted), deleted or version.changed), 0
+            entry, read = BrowsedEntry(prefix + name, shown(name), kind, bool(deleted), deleted or version.changed), 0
         if (read := read + 1) > max_paths:
             entry.counted, walk = False, _walk(catalogue, path, at, below(entry.path)[1])
         else:
@@ -157,16 +157,20 @@ def entries(
         yield entry
 
 
-def deleted_entries(catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b"") -> Iterator[Entry]:
+def deleted_entries(
+    catalogue: Catalogue, path: bytes, at: datetime | None, *, start: bytes = b""
+) -> Iterator[BrowsedEntry]:
     """Yield the deleted files below a folder, at any depth, from the path ``start`` on."""
     for version, deleted in _walk(catalogue, path, at, sort_key(start)):
         if deleted and version.kind is not Kind.FOLDER and version.path != path:
-            entry = Entry(version.path, shown(version.path[len(path) :].lstrip(b"/")), version.kind, True, deleted)
+            entry = BrowsedEntry(
+                version.path, shown(version.path[len(path) :].lstrip(b"/")), version.kind, True, deleted
+            )
             _add(entry, version, deleted)
             yield entry
 
 
-def _add(entry: Entry, version: Version, deleted: datetime | None) -> None:
+def _add(entry: BrowsedEntry, version: Version, deleted: datetime | None) -> None:
     """Add a version at or below a list's entry to the entry's figures and newest time.
 
     An existing folder counts only its existing files, and a deleted folder its deleted ones.

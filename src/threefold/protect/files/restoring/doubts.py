@@ -12,7 +12,7 @@ from typing import Any, Final
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.restoring.browse import full_name, milliseconds, stored_path
-from threefold.protect.files.restoring.result import Listing
+from threefold.protect.files.restoring.result import PathTally
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
 from threefold.storage.files.objects import NoticeKind, SetNotice
@@ -35,7 +35,7 @@ class Doubts:
     """
 
     notes: list[str] = field(default_factory=list)
-    files: Listing = field(default_factory=Listing)
+    files: PathTally = field(default_factory=PathTally)
     fuller_at: datetime | None = None
 
     def facts(self) -> dict[str, Any]:
@@ -147,7 +147,7 @@ def _holds_after(catalogue: Catalogue, periods: Sequence[SetNotice]) -> Iterator
             yield each
 
 
-def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[SetNotice], files: Listing) -> str:
+def _unseen(catalogue: Catalogue, moment: Moment, under: bytes, periods: Sequence[SetNotice], files: PathTally) -> str:
     """Describe the periods without an agent, and add to ``files`` those whose content the next scan found changed."""
     lineage, until = Lineage(catalogue.summary.branches, moment), {each.run: each.until_us for each in periods}
     for _, records in catalogue.table.walk(under):

@@ -24,10 +24,10 @@ from typing import Final, TypeVar
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.output.progress import Progress
-from threefold.protect.files.restoring.result import Listing, Restored
+from threefold.protect.files.restoring.result import PathTally, Restored
 from threefold.protect.files.restoring.small_files import RestoreWorkers
-from threefold.protect.files.restoring.work_list import Piece, Read, WorkList
-from threefold.protect.files.restoring.writer import Writer
+from threefold.protect.files.restoring.work_list import Read, RestorePiece, WorkList
+from threefold.protect.files.restoring.writer import TargetWriter
 from threefold.protect.files.sources.changes import ancestors
 from threefold.protect.files.sources.mounts import mounted_within
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
@@ -51,7 +51,12 @@ class Fetcher:
     """
 
     def __init__(
-        self, stores: SetStores, work: WorkList, writer: Writer, progress: Progress, on_written: Callable[[int], None]
+        self,
+        stores: SetStores,
+        work: WorkList,
+        writer: TargetWriter,
+        progress: Progress,
+        on_written: Callable[[int], None],
     ) -> None:
         """Set up the threads and workers that fetch the pieces in ``work``. Nothing is read or written yet."""
         self._stores = stores
@@ -89,7 +94,7 @@ class Fetcher:
             self._work.need(self._located(catalogue, pieces, "the stores have no record of its content"))
             self._progress.advance(len(batch))
 
-    def _located(self, catalogue: Catalogue, pieces: list[Piece], otherwise: str) -> Read:
+    def _located(self, catalogue: Catalogue, pieces: list[RestorePiece], otherwise: str) -> Read:
         """Return the pieces together with the places of their chunks in the stores.
 
         A piece whose chunk the catalogue lacks fails with the reason ``otherwise``.
@@ -233,7 +238,7 @@ class Fetcher:
         """List all pieces of a read as failed. ``absent`` is as in `WorkList.fail`."""
         self._work.fail((piece for _, piece in read), reason, absent=absent)
 
-    def _fail_each(self, failed: Iterable[tuple[Piece, str]]) -> None:
+    def _fail_each(self, failed: Iterable[tuple[RestorePiece, str]]) -> None:
         """List pieces as failed, each with its own reason."""
         for piece, reason in failed:
             self._work.fail([piece], reason)
@@ -333,4 +338,4 @@ def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
     elif version.kind is Kind.LINK:
         result.links += 1
     if why is not Why.CURRENT:
-        result.extra.setdefault(why, Listing()).add(version.path or name)
+        result.extra.setdefault(why, PathTally()).add(version.path or name)

@@ -32,7 +32,7 @@ _KEEP: Final = "to protect what is there now instead: "
 
 
 @dataclass(frozen=True, slots=True)
-class Hold:
+class RestoreHold:
     """The record that the set ``name`` must not be stored from ``path`` until the recovered files are there.
 
     ``timeline`` is the replayed one, and ``data_dir`` is the recovered database's folder. ``aside`` is where the
@@ -118,23 +118,23 @@ def hold_file(folder: Path, system: str, name: str) -> Path:
     return folder.absolute() / f"{system}.{name}.hold"
 
 
-def write_hold(file: Path, hold: Hold) -> None:
+def write_hold(file: Path, hold: RestoreHold) -> None:
     """Store the hold durably, where an agent that runs as another user can read it. Raises OSError."""
     record = {name: value for name, value in asdict(hold).items() if value or name != "follows"}
     replace_file(file, json.dumps(record), mode=READABLE)
 
 
-def read_hold(file: Path) -> Hold | None:
+def read_hold(file: Path) -> RestoreHold | None:
     """Read the hold from its file, or return None if there is none. Raises Refused if the file is unreadable."""
     try:
-        return Hold(**json.loads(file.read_bytes()))
+        return RestoreHold(**json.loads(file.read_bytes()))
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError):
         raise Refused(f"cannot read {file}", hint="delete it when the recovered files are at their place") from None
 
 
-def restored_to(file: Path, hold: Hold, into: Path) -> Refused | None:
+def restored_to(file: Path, hold: RestoreHold, into: Path) -> Refused | None:
     """Record in a hold that `recover` has put the whole set at ``into``, or end the hold if that meets it.
 
     Returns the refusal with which the agent will wait, or None if the hold has ended. Raises OSError.

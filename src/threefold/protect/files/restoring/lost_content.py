@@ -10,7 +10,7 @@ from itertools import pairwise
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
-from threefold.protect.files.restoring.result import Listing
+from threefold.protect.files.restoring.result import PathTally
 from threefold.protect.reports.lost_data import INTACT, Damage, Gone
 from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
@@ -51,7 +51,7 @@ class LostContent:
     def damage(self) -> Damage:
         """Describe what the newest state of the set lacks, and which earlier moments are gone."""
         name = self.catalogue.stores.name
-        files = Listing()
+        files = PathTally()
         for version in self.current_versions():
             files.add(version.path or name.encode())
         current = ""
@@ -66,7 +66,7 @@ class LostContent:
         name = self.catalogue.stores.name
         if healed_us := max(self.catalogue.summary.lost.values(), default=0):
             yield Gone("", iso(time_of(healed_us)), f"the list of the files of {name} is incomplete")
-        files = Listing()
+        files = PathTally()
         times: list[int] = []
         for _, records in self.catalogue.table.walk():
             lost = [pair for pair in pairwise(map(decode, records)) if self.chunks_of(pair[0])]

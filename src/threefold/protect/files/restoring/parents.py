@@ -11,22 +11,22 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from threefold.protect.files.restoring.attributes import Attributes, AttributeWriter, Owners
+from threefold.protect.files.restoring.attributes import AttributeWriter, OwnerMapping, TargetAttributes
 from threefold.protect.files.restoring.disk import Folders, opened_parent
 from threefold.protect.files.restoring.result import Restored
 from threefold.protect.files.sources import xattrs
-from threefold.protect.files.sources.folder import Folder, with_names
-from threefold.protect.files.sources.source import Source, Stat
+from threefold.protect.files.sources.folder import FolderSource, with_names
+from threefold.protect.files.sources.source import FileSource, Stat
 from threefold.storage.files.attributes import ACLS
 from threefold.storage.files.version import Flag, Kind, Version, shown
 
 
-def read_parents(source: Source) -> tuple[Version, ...]:
+def read_parents(source: FileSource) -> tuple[Version, ...]:
     """Describe the folders above a set, both along its configured path and along its real one. Blocks.
 
     Returns nothing for a bucket, and while the set is absent: the folders may then be those below an unmounted volume.
     """
-    if not isinstance(source, Folder):
+    if not isinstance(source, FolderSource):
         return ()
     try:
         real = Path(os.path.realpath(source.root, strict=True))
@@ -51,7 +51,7 @@ def is_recorded(folder: Path, recorded: Sequence[Version]) -> bool:
     return _former(folder, recorded) is not None
 
 
-def create_parents(target: Path, recorded: Sequence[Version], owners: Owners) -> None:
+def create_parents(target: Path, recorded: Sequence[Version], owners: OwnerMapping) -> None:
     """Create the missing folders above a restore's target. Existing ones stay as they are. Raises OSError."""
     for folder in reversed(target.parents):
         if not folder.exists():
@@ -79,17 +79,17 @@ def _former(folder: Path, recorded: Sequence[Version]) -> Version | None:
     return next((each for each in recorded if os.path.realpath(each.path) == real), None)
 
 
-def _inherited(folder: Path) -> Attributes:
+def _inherited(folder: Path) -> TargetAttributes:
     """Choose the attributes of a folder without a record, as for a set that an earlier release has stored.
 
     It gets the owner of the folder above it, who could replace it anyway. All users may enter it, because the target
     has its own owner.
     """
     above = folder.parent.stat()
-    return Attributes(0o755, above.st_uid, above.st_gid, 0)
+    return TargetAttributes(0o755, above.st_uid, above.st_gid, 0)
 
 
-def _create(folder: Path, wanted: Attributes) -> None:
+def _create(folder: Path, wanted: TargetAttributes) -> None:
     """Create one folder with the wanted attributes, as far as this user may set them."""
     name = os.fsencode(folder.name)
     with opened_parent(folder) as above, Folders(above) as folders:

@@ -21,13 +21,13 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
 from threefold.kernel.process.daemon_thread import in_own_thread
-from threefold.protect.files.restoring.attributes import OwnerRule, Owners, default_rule
+from threefold.protect.files.restoring.attributes import OwnerMapping, OwnerRule, default_rule
 from threefold.protect.files.restoring.disk import is_temporary, opened_parent, sync_file_system
 from threefold.protect.files.restoring.fetcher import Fetcher, with_target_paths
 from threefold.protect.files.restoring.parents import create_parents
 from threefold.protect.files.restoring.result import FULL_HINT, Restored
 from threefold.protect.files.restoring.work_list import WorkList
-from threefold.protect.files.restoring.writer import Existing, Writer
+from threefold.protect.files.restoring.writer import Existing, TargetWriter
 from threefold.protect.files.sources.holes import FileNamer
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen
@@ -69,11 +69,11 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     began = stores.clock.monotonic()
     target = _resolved(target, follow=follow and not under)
     name = os.fsencode(target.name)
-    accounts = Owners(partial(_owner_rule, owners, catalogue, target))
+    accounts = OwnerMapping(partial(_owner_rule, owners, catalogue, target))
     with _disk_errors(target):
         create_parents(target, catalogue.summary.parents, accounts)
     with _disk_errors(target), opened_parent(target) as top, closing(WorkList()) as work:
-        writer = Writer(
+        writer = TargetWriter(
             top,
             target=target,
             under=under,

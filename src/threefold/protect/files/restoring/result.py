@@ -43,7 +43,7 @@ class Renumbering(NamedTuple):
 
 
 @dataclass(slots=True)
-class Listing:
+class PathTally:
     """A count of paths for a report. ``first`` keeps up to `MAX_LISTED` of them, each with a reason."""
 
     count: int = 0
@@ -87,14 +87,14 @@ class Restored:
     removed: int = 0
     seconds: float = 0.0
     newest_us: int = 0  # the time of the last change among the files
-    failed: Listing = field(default_factory=Listing)
-    conflicts: Listing = field(default_factory=Listing)
-    extra: dict[Why, Listing] = field(default_factory=dict)
+    failed: PathTally = field(default_factory=PathTally)
+    conflicts: PathTally = field(default_factory=PathTally)
+    extra: dict[Why, PathTally] = field(default_factory=dict)
     wrong_owners: int = 0
     without_set_id: int = 0
     unknown_owners: list[str] = field(default_factory=list)
     renumbered: list[Renumbering] = field(default_factory=list)
-    without_attributes: Listing = field(default_factory=Listing)
+    without_attributes: PathTally = field(default_factory=PathTally)
     no_room: int = 0
     kept_mounted: int = 0  # how many of the ``conflicts`` are mounted files
     unwritable: int = 0  # how many of the ``failed`` the target has refused for another reason

@@ -35,7 +35,7 @@ def _reserve_for(needed: int, free: int | None) -> int | None:
     return None if free is None or needed <= free else min(_RESERVE_BYTES, free // 20)
 
 
-class Room:
+class RestoreRoom:
     """Keeps one restore from filling its disk, by giving up the largest files. Thread-safe after `plan`.
 
     ``given_up`` has the files that do not fit, with the reasons.

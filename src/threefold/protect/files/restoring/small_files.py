@@ -23,7 +23,7 @@ from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.protect.files.restoring.result import Restored
-from threefold.protect.files.restoring.work_list import Piece, Read
+from threefold.protect.files.restoring.work_list import Read, RestorePiece
 from threefold.protect.files.restoring.writer import ContentWriter, WriteOptions, is_whole_file
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count
 from threefold.storage.files.chunk_opener import ChunkOpener
@@ -43,14 +43,14 @@ class _Options:
     memory: int
 
 
-class Outcome(NamedTuple):
+class WorkerOutcome(NamedTuple):
     """What a worker has done with the pieces of a read.
 
     ``left`` has the pieces that a thread still has to write, and ``counts`` is its part of the restore's result.
     """
 
     damaged: Read
-    failed: list[tuple[Piece, str]]
+    failed: list[tuple[RestorePiece, str]]
     left: Read
     counts: Restored
 
@@ -76,18 +76,18 @@ class _Process:
                 self._has_started = True
         return self._has_started
 
-    def write(self, read: Read, data: bytes, offset: int) -> Outcome:
+    def write(self, read: Read, data: bytes, offset: int) -> WorkerOutcome:
         """Have the process verify and write the small files of a read, and wait for its outcome.
 
         ``data`` has the stored bytes of the pack from ``offset`` on. If the process cannot take them, all pieces are
         left to the threads. Raises WorkerEndedError, and the OSError of a failed device.
         """
         if not self.has_started() or len(data) > READ_BYTES or os.pwrite(self._options.memory, data, 0) < len(data):
-            return Outcome([], [], read, Restored())
+            return WorkerOutcome([], [], read, Restored())
         self.worker.send((offset, len(data), [place + piece for place, piece in read]))  # plain tuples pickle faster
         if isinstance(answer := self.worker.receive(), OSError):
             raise answer
-        return Outcome(*answer)
+        return WorkerOutcome(*answer)
 
 
 class RestoreWorkers:
@@ -102,7 +102,7 @@ class RestoreWorkers:
         self._threads: ThreadPoolExecutor | None = None  # each waits for one process
         self._stack, self._closing = ExitStack(), threading.Lock()
 
-    def expect(self, pieces: list[Piece]) -> None:
+    def expect(self, pieces: list[RestorePiece]) -> None:
         """Count the small files that will be written, and start the processes once they are many."""
         if self._files >= MIN_FILES:
             return
@@ -114,20 +114,20 @@ class RestoreWorkers:
         if self._processes:
             self._threads = ThreadPoolExecutor(len(self._processes), "restore-worker")
 
-    async def write(self, read: Read, data: bytes) -> Outcome:
+    async def write(self, read: Read, data: bytes) -> WorkerOutcome:
         """Have a worker write the small files of a read, and return the outcome with the pieces that are left.
 
         ``data`` has the read's stored bytes. Raises Unavailable or OSError.
         """
         small = [each for each in read if is_whole_file(each[1])] if self._threads else []
         if not small:
-            return Outcome([], [], read, Restored())
+            return WorkerOutcome([], [], read, Restored())
         loop = asyncio.get_running_loop()
         done = await loop.run_in_executor(self._threads, self._write, small, data, read[0][0].offset)
         done.left.extend(each for each in read if not is_whole_file(each[1]))
         return done
 
-    def _write(self, read: Read, data: bytes, offset: int) -> Outcome:
+    def _write(self, read: Read, data: bytes, offset: int) -> WorkerOutcome:
         """Give a read to the next idle process, and wait for its outcome.
 
         Raises Unavailable if the process has ended.
@@ -158,7 +158,7 @@ def _begin(options: _Options) -> Callable[[tuple[Any, ...]], object]:
     def answer(request: tuple[Any, ...]) -> object:
         """Write the files of one request from the shared memory. Return the outcome's fields, or the OSError."""
         offset, length, rows = request
-        read = [(ChunkPlace._make(row[:_PLACE_FIELDS]), Piece._make(row[_PLACE_FIELDS:])) for row in rows]
+        read = [(ChunkPlace._make(row[:_PLACE_FIELDS]), RestorePiece._make(row[_PLACE_FIELDS:])) for row in rows]
         writer = ContentWriter(options.writing)
         try:
             damaged, failed = writer.write(read, opener.content_of(memory[:length], offset))

@@ -37,7 +37,7 @@ _KINDS: Final = {stat.S_IFREG: Kind.FILE, stat.S_IFDIR: Kind.FOLDER, stat.S_IFLN
 Excluded = Callable[[bytes], bool]
 
 
-class Entry(NamedTuple):
+class CopyEntry(NamedTuple):
     """A file, folder or link that the copy has. ``path`` is relative to the set, and ``target`` is that of a link."""
 
     path: bytes
@@ -66,12 +66,12 @@ class Surplus:
     files, which must be moved aside.
     """
 
-    stored: list[Entry] = field(default_factory=list)
+    stored: list[CopyEntry] = field(default_factory=list)
     only_here: list[bytes] = field(default_factory=list)
 
 
 async def find_surplus(
-    entries: Iterator[Entry], chosen: Iterable[Version], history: Callable[[bytes], Iterable[Version]]
+    entries: Iterator[CopyEntry], chosen: Iterable[Version], history: Callable[[bytes], Iterable[Version]]
 ) -> Surplus:
     """Find the entries of a copy that the ``chosen`` versions lack, and the files that the stores do not have.
 
@@ -91,8 +91,8 @@ async def find_surplus(
 
 
 async def paired(
-    entries: Iterator[Entry], chosen: Iterable[Version]
-) -> AsyncIterator[list[tuple[Entry, Version | None]]]:
+    entries: Iterator[CopyEntry], chosen: Iterable[Version]
+) -> AsyncIterator[list[tuple[CopyEntry, Version | None]]]:
     """Yield the entries in batches, each with the chosen version of its path or None. Both are in tree order."""
     versions = iter(chosen)
     version = next(versions, None)
@@ -110,7 +110,7 @@ async def paired(
 
 def entries_at(
     root: Path, wanted: Iterable[Version], excluded: Excluded, links: Collection[bytes] = ()
-) -> Iterator[Entry]:
+) -> Iterator[CopyEntry]:
     """Yield the entries below ``root`` that writing the ``wanted`` versions would replace or delete.
 
     ``wanted`` is in tree order, and includes all parents.
@@ -126,7 +126,7 @@ def entries_at(
         yield from found
 
 
-def entries_below(root: bytes, path: bytes, excluded: Excluded, links: Collection[bytes] = ()) -> Iterator[Entry]:
+def entries_below(root: bytes, path: bytes, excluded: Excluded, links: Collection[bytes] = ()) -> Iterator[CopyEntry]:
     """Yield the entry at ``path`` and all below it on the disk, in tree order. ``links`` count as folders.
 
     Excluded paths, special files, partial files and lost+found are left out.
@@ -137,7 +137,7 @@ def entries_below(root: bytes, path: bytes, excluded: Excluded, links: Collectio
         kind = _KINDS.get(stat.S_IFMT(found.st_mode))
         target = os.readlink(where) if kind is Kind.LINK else b""  # noqa: PTH115
         if kind is not None:
-            yield Entry(path, kind, found.st_size, found.st_mtime_ns, target)
+            yield CopyEntry(path, kind, found.st_size, found.st_mtime_ns, target)
         names = sorted(os.listdir(where)) if kind is Kind.FOLDER else []  # noqa: PTH208
     except FileNotFoundError:
         return

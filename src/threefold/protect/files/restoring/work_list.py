@@ -12,7 +12,7 @@ from enum import IntEnum
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from threefold.protect.files.restoring.attributes import Attributes
+from threefold.protect.files.restoring.attributes import TargetAttributes
 from threefold.protect.files.sources.holes import BLOCK_BYTES
 from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.vault.pack import adjacent_chunks
@@ -36,7 +36,7 @@ class Placing(IntEnum):
     IN_PLACE = 2  # a mounted file cannot be replaced
 
 
-class Piece(NamedTuple):
+class RestorePiece(NamedTuple):
     """One chunk that a restore has to write: the chunk ``name``, at ``start`` of a file of ``length`` bytes.
 
     ``pieces`` is the number of chunks that the file lacks. ``placing`` is a `Placing`, and the fields after it are the
@@ -56,12 +56,12 @@ class Piece(NamedTuple):
     extended: bytes | None
 
     @property
-    def attributes(self) -> Attributes:
+    def attributes(self) -> TargetAttributes:
         """Return the mode, owner, time and extended attributes that the piece's file gets when it is complete."""
-        return Attributes(*self[6:])
+        return TargetAttributes(*self[6:])
 
 
-Read = list[tuple[ChunkPlace, Piece]]
+Read = list[tuple[ChunkPlace, RestorePiece]]
 
 
 class WorkList:
@@ -79,7 +79,7 @@ class WorkList:
         """Close the temporary database, which discards the list."""
         self._db.close()
 
-    def need(self, pieces: Iterable[tuple[ChunkPlace, Piece]]) -> None:
+    def need(self, pieces: Iterable[tuple[ChunkPlace, RestorePiece]]) -> None:
         """Add pieces that have to be fetched, each with the place of its chunk in the stores."""
         self._db.executemany(f"INSERT INTO needed VALUES (?{',?' * 16})", (place + piece for place, piece in pieces))  # noqa: S608
 
@@ -110,11 +110,11 @@ class WorkList:
     def _reads(self, rows: sqlite3.Cursor) -> Iterator[Read]:
         """Group the sorted rows of needed pieces into the ranges that one request reads, and then empty the list."""
         while batch := rows.fetchmany(_ROWS_AT_ONCE):
-            pieces = [(ChunkPlace(*row[:6]), Piece(*row[6:])) for row in batch]
+            pieces = [(ChunkPlace(*row[:6]), RestorePiece(*row[6:])) for row in batch]
             yield from adjacent_chunks(pieces, itemgetter(0), plain_bytes=_READ_PLAIN_BYTES)
         self._db.execute("DELETE FROM needed")
 
-    def fail(self, pieces: Iterable[Piece], reason: str, *, absent: bool = False) -> None:
+    def fail(self, pieces: Iterable[RestorePiece], reason: str, *, absent: bool = False) -> None:
         """Record that these pieces cannot be written, and why.
 
         ``absent`` says that the stores lack the object, so the chunk may have moved.
@@ -126,21 +126,21 @@ class WorkList:
         """Return whether a piece has failed because the stores lack its object."""
         return self._db.execute("SELECT 1 FROM failed WHERE absent").fetchone() is not None
 
-    def take_absent(self) -> Iterator[tuple[Piece, str]]:
+    def take_absent(self) -> Iterator[tuple[RestorePiece, str]]:
         """Yield the pieces whose object the stores lack, with their reasons, and then remove them from the failed."""
         for reason, _, *piece in self._db.execute("SELECT * FROM failed WHERE absent"):
-            yield Piece(*piece), reason
+            yield RestorePiece(*piece), reason
         self._db.execute("DELETE FROM failed WHERE absent")
 
     def failed_files(self) -> Iterator[tuple[bytes, str]]:
         """Return each file that has a failed piece, with one of its reasons."""
         return iter(self._db.execute("SELECT path, min(reason) FROM failed GROUP BY path"))
 
-    def add_folder(self, path: bytes, attributes: Attributes) -> None:
+    def add_folder(self, path: bytes, attributes: TargetAttributes) -> None:
         """Remember a folder whose attributes are set at the end, when nothing more is written into it."""
         self._db.execute("INSERT INTO folders VALUES (?,?,?,?,?,?)", (path, *attributes))
 
-    def folders(self) -> Iterator[tuple[bytes, Attributes]]:
+    def folders(self) -> Iterator[tuple[bytes, TargetAttributes]]:
         """Return the remembered folders with their attributes, each folder before its parent."""
         rows = self._db.execute("SELECT * FROM folders ORDER BY rowid DESC")
-        return ((path, Attributes(*attributes)) for path, *attributes in rows)
+        return ((path, TargetAttributes(*attributes)) for path, *attributes in rows)

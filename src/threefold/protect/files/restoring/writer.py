@@ -1,7 +1,7 @@
 """Compares the target of a restore with the chosen versions, and writes to it, outside the event loop.
 
-`Writer.prepare` creates folders, links and empty files, and returns the chunks that are needed. `ContentWriter`
-writes those in any order. `Writer.finish` sets the folders' modes and times last, because writing changes them.
+`TargetWriter.prepare` creates folders, links and empty files, and returns the chunks that are needed. `ContentWriter`
+writes those in any order. `TargetWriter.finish` sets the folders' modes and times last, because writing changes them.
 
 An error at one path fails that path, and a full disk the largest files (room.py). An error of the device, or at
 the target itself, is raised as OSError.
@@ -24,11 +24,11 @@ from typing import Final
 
 from threefold.kernel.errors import Damaged
 from threefold.protect.files.restoring import disk
-from threefold.protect.files.restoring.attributes import Attributes, AttributeWriter, Owners, has_extended
+from threefold.protect.files.restoring.attributes import AttributeWriter, OwnerMapping, TargetAttributes, has_extended
 from threefold.protect.files.restoring.disk import Folders
 from threefold.protect.files.restoring.result import Restored
-from threefold.protect.files.restoring.room import Room
-from threefold.protect.files.restoring.work_list import Piece, Placing, Read, WorkList
+from threefold.protect.files.restoring.room import RestoreRoom
+from threefold.protect.files.restoring.work_list import Placing, Read, RestorePiece, WorkList
 from threefold.protect.files.sources import holes, xattrs
 from threefold.protect.files.sources.mounts import mounts_of
 from threefold.storage.files.attributes import DEFAULT_ACL
@@ -78,12 +78,12 @@ class WriteOptions:
         return self.under + b"/" + inner if self.under and inner else self.under or inner or path
 
 
-def is_whole_file(piece: Piece) -> bool:
+def is_whole_file(piece: RestorePiece) -> bool:
     """Return whether one write of this piece creates and completes its file."""
     return piece.length <= CHUNK_BYTES and piece.placing != Placing.IN_PLACE
 
 
-class Writer:
+class TargetWriter:
     """Compares the target of a restore with the chosen versions, and does all the work that needs no chunk.
 
     Paths begin with the target's name, and are relative to ``top``, the descriptor of its parent. ``under`` is the
@@ -99,7 +99,7 @@ class Writer:
         existing: Existing,
         trusted_before_ns: int,
         namer: holes.FileNamer,
-        owners: Owners,
+        owners: OwnerMapping,
         work: WorkList,
         followed: Container[bytes] = (),
     ) -> None:
@@ -116,13 +116,13 @@ class Writer:
         self._new_folder = b"\0"  # with a final slash: it was just created, so nothing below it exists
         self._failed_folder = b"\0", ""  # with a final slash, and the reason: it could not be created
 
-    def prepare(self, versions: Iterable[tuple[bytes, Version]]) -> list[Piece]:
+    def prepare(self, versions: Iterable[tuple[bytes, Version]]) -> list[RestorePiece]:
         """Create the folders, links and empty files of these versions, and return the pieces that the other files need.
 
         ``versions`` is in tree order, and has each with its path in the target. A path that fails is listed in the
         result, but an error at the target itself is raised.
         """
-        pieces: list[Piece] = []
+        pieces: list[RestorePiece] = []
         with Folders(self._top, self._followed) as folders:
             for path, version in versions:
                 try:
@@ -150,7 +150,7 @@ class Writer:
         self.result.failed.add(self.set_path(path), reason)
         _discard_partial(folders, path)
 
-    def _prepare(self, folders: Folders, path: bytes, version: Version) -> list[Piece]:
+    def _prepare(self, folders: Folders, path: bytes, version: Version) -> list[RestorePiece]:
         """Make one path match its version as far as that needs no chunk, and return the pieces that it lacks."""
         if version.kind is Kind.DELETED:
             with suppress(FileNotFoundError, NotADirectoryError):
@@ -256,7 +256,7 @@ class Writer:
         return True
 
     def _adopt(
-        self, folders: Folders, path: bytes, version: Version, wanted: Attributes, found: os.stat_result
+        self, folders: Folders, path: bytes, version: Version, wanted: TargetAttributes, found: os.stat_result
     ) -> bool:
         """Decide whether an existing file of the right size can stay, because it has the version's content.
 
@@ -290,7 +290,7 @@ class Writer:
         pairs = enumerate(zip_longest(version.chunks, holes.chunks_of(descriptor, version.size), fillvalue=b""))
         return {number: holes.is_blank(data) for number, (name, data) in pairs if not self._namer.is_named(data, name)}
 
-    def _file(self, folders: Folders, path: bytes, version: Version, placing: Placing) -> list[Piece]:
+    def _file(self, folders: Folders, path: bytes, version: Version, placing: Placing) -> list[RestorePiece]:
         """Begin to write a file, and return the pieces that have to be fetched for it.
 
         A file that needs none, such as an empty one, is completed here.
@@ -298,14 +298,17 @@ class Writer:
         chunks, wanted = version.chunks, self._owners.attributes(version)
         self._attributes.count_lost_bits(version.mode, wanted.mode)
         if len(chunks) == 1:
-            return [Piece(path, chunks[0], 0, 1, version.size, placing, *wanted)]
+            return [RestorePiece(path, chunks[0], 0, 1, version.size, placing, *wanted)]
         numbers = (
             range(len(chunks)) if not chunks or placing is Placing.IN_PLACE else self._begin(folders, path, version)
         )
         lacking = [number for number in numbers if chunks[number] not in self._namer.zero_names]
         if not lacking:
-            self.content.write_blank(folders, Piece(path, b"", 0, 1, version.size, placing, *wanted))
-        return [Piece(path, chunks[n], n * CHUNK_BYTES, len(lacking), version.size, placing, *wanted) for n in lacking]
+            self.content.write_blank(folders, RestorePiece(path, b"", 0, 1, version.size, placing, *wanted))
+        return [
+            RestorePiece(path, chunks[n], n * CHUNK_BYTES, len(lacking), version.size, placing, *wanted)
+            for n in lacking
+        ]
 
     def _begin(self, folders: Folders, path: bytes, version: Version) -> Iterable[int]:
         """Create a large file's partial file, or continue that of an interrupted run, and return its missing chunks.
@@ -347,7 +350,7 @@ class ContentWriter:
     """Writes pieces, and completes their files. Thread-safe. Each worker process has its own (small_files.py)."""
 
     def __init__(self, options: WriteOptions) -> None:
-        self.options, self.result, self.room = options, Restored(), Room()
+        self.options, self.result, self.room = options, Restored(), RestoreRoom()
         self.attributes = self._attributes = AttributeWriter(self.result)
         self._top, self._followed, self.set_path = options.top, options.followed, options.set_path
         self._lacking: dict[bytes, int] = {}  # the number of chunks, for each large file that is being written
@@ -360,11 +363,11 @@ class ContentWriter:
         with self._lock:
             self.result.written += other.written
 
-    def write_blank(self, folders: Folders, piece: Piece) -> None:
+    def write_blank(self, folders: Folders, piece: RestorePiece) -> None:
         """Complete a file that needs no chunk from the stores."""
         self._write(folders, piece, b"")
 
-    def write(self, read: Read, content: Content) -> tuple[Read, list[tuple[Piece, str]]]:
+    def write(self, read: Read, content: Content) -> tuple[Read, list[tuple[RestorePiece, str]]]:
         """Write the pieces of a read to their files, with the verified bytes that ``content`` gives. Thread-safe.
 
         Returns the pieces for which ``content`` raises Damaged, and those that could not be written, each with the
@@ -383,7 +386,7 @@ class ContentWriter:
                     failed.append((piece, _reason(error)))
         return damaged, failed
 
-    def _write_if_room(self, folders: Folders, piece: Piece, data: bytes) -> None:
+    def _write_if_room(self, folders: Folders, piece: RestorePiece, data: bytes) -> None:
         """Write a piece, and while the disk is full, give up files and try again, until its own file is given up."""
         while piece.path not in self.room.given_up:
             try:
@@ -395,7 +398,7 @@ class ContentWriter:
             else:
                 return
 
-    def _write(self, folders: Folders, piece: Piece, data: bytes) -> None:
+    def _write(self, folders: Folders, piece: RestorePiece, data: bytes) -> None:
         """Write one piece, and complete the file with its last one. After a lack of space, it can be repeated."""
         folder, name = folders.entry(piece.path)
         in_place = piece.placing == Placing.IN_PLACE
@@ -424,7 +427,7 @@ class ContentWriter:
             self.result.written += 1
             self._lacking.pop(piece.path, None)
 
-    def _for_new_file(self, folder: int, piece: Piece) -> Attributes:
+    def _for_new_file(self, folder: int, piece: RestorePiece) -> TargetAttributes:
         """Return the attributes to set on a small new file, without extended ones if no system call is needed for them.
 
         A file that should have none needs such a call only if it may have inherited an ACL from its ``folder``.
@@ -436,9 +439,9 @@ class ContentWriter:
             if len(self._inherits) >= _MAX_REMEMBERED_FOLDERS:
                 self._inherits.clear()
             inherits = self._inherits[parent] = not parent or DEFAULT_ACL in xattrs.names_of(folder)
-        return piece.attributes if inherits else Attributes(piece.mode, piece.uid, piece.gid, piece.mtime_ns)
+        return piece.attributes if inherits else TargetAttributes(piece.mode, piece.uid, piece.gid, piece.mtime_ns)
 
-    def _write_data(self, descriptor: int, piece: Piece, data: bytes) -> int:
+    def _write_data(self, descriptor: int, piece: RestorePiece, data: bytes) -> int:
         """Write a piece's bytes to an open file, and return where the last write ends, relative to the piece's start.
 
         Raises ENOSPC instead if the write would use the space that must stay free.
@@ -447,7 +450,7 @@ class ContentWriter:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return holes.write_sparse(descriptor, data, piece.start)
 
-    def _is_last(self, piece: Piece) -> bool:
+    def _is_last(self, piece: RestorePiece) -> bool:
         """Count a piece as written, and return whether it was the last one that its file lacked."""
         with self._lock:
             lacking = self._lacking[piece.path] = self._lacking.get(piece.path, piece.pieces) - 1

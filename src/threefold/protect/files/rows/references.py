@@ -84,7 +84,7 @@ class QueryName(NamedTuple):
         return cls(f"the query `references` of {name}", hint)
 
 
-class Fault(StrEnum):
+class ReferenceFault(StrEnum):
     """Why a file does not match its row. The values are for people."""
 
     MISSING = "missing"
@@ -96,7 +96,7 @@ class Fault(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Folder:
+class ReferencedFolder:
     """The folder of a set, in which the files that rows refer to are looked up.
 
     ``original`` is where the application has the files, if that is elsewhere. ``follow`` is the set's setting: these
@@ -148,21 +148,21 @@ class Folder:
             return parts
         return parts[len(home) :] if parts[: len(home)] == home else None
 
-    def examine(self, reference: Reference, *, checksums: bool = True) -> Fault | None:
+    def examine(self, reference: Reference, *, checksums: bool = True) -> ReferenceFault | None:
         """Compare a row with its file, and return the fault, or None if the file is as the row says.
 
         Without ``checksums``, the file's content is not read.
         """
         if b"\0" in reference.path:
-            return Fault.OUTSIDE
+            return ReferenceFault.OUTSIDE
         try:
             if (inside := self.resolve(reference.path)) is None:
-                return Fault.OUTSIDE
+                return ReferenceFault.OUTSIDE
             return _compare(self.root / os.fsdecode(inside), reference, checksums)
         except (FileNotFoundError, NotADirectoryError):
-            return Fault.MISSING
+            return ReferenceFault.MISSING
         except OSError:
-            return Fault.UNREADABLE
+            return ReferenceFault.UNREADABLE
 
 
 def _split(path: bytes) -> list[bytes]:
@@ -170,22 +170,22 @@ def _split(path: bytes) -> list[bytes]:
     return [name for name in path.split(b"/") if name not in {b"", b"."}]
 
 
-def _compare(path: Path, reference: Reference, checksums: bool) -> Fault | None:
+def _compare(path: Path, reference: Reference, checksums: bool) -> ReferenceFault | None:
     """Compare the file at ``path`` with a row's size and checksum, and return the fault, if any. Raises OSError."""
     found = path.stat()
     if not stat.S_ISREG(found.st_mode):
-        return Fault.MISSING
+        return ReferenceFault.MISSING
     if reference.size not in {None, found.st_size}:
-        return Fault.SIZE
+        return ReferenceFault.SIZE
     if not reference.checksum:
         return None
     if (digest := reference.digest) is None:
-        return Fault.INVALID
+        return ReferenceFault.INVALID
     if not checksums:
         return None
     with path.open("rb") as file:
         own = hashlib.file_digest(file, lambda: hashlib.new(reference.algorithm, usedforsecurity=False))
-    return None if own.digest() == digest else Fault.CHECKSUM
+    return None if own.digest() == digest else ReferenceFault.CHECKSUM
 
 
 @dataclass
@@ -199,10 +199,10 @@ class Findings:
     references: int = 0
     sizes: int = 0
     checksums: int = 0
-    faults: Counter[Fault] = field(default_factory=Counter)
-    first: list[tuple[bytes, Fault]] = field(default_factory=list)
+    faults: Counter[ReferenceFault] = field(default_factory=Counter)
+    first: list[tuple[bytes, ReferenceFault]] = field(default_factory=list)
 
-    def add(self, reference: Reference, fault: Fault | None, *, checksums: bool) -> None:
+    def add(self, reference: Reference, fault: ReferenceFault | None, *, checksums: bool) -> None:
         """Count one row with the ``fault`` of its file, or None. ``checksums`` says whether checksums were compared."""
         self.references += 1
         if fault is None:
@@ -241,7 +241,7 @@ async def check_references(
     connection: Connection,
     name: str,
     query: str,
-    folder: Folder,
+    folder: ReferencedFolder,
     *,
     checksums: bool = True,
     limit: int | None = None,
@@ -255,7 +255,7 @@ async def check_references(
     """
     findings = Findings()
 
-    def examine(batch: list[Reference]) -> list[Fault | None]:
+    def examine(batch: list[Reference]) -> list[ReferenceFault | None]:
         """Return the fault of each row's file in a batch, or None where it matches. Blocks."""
         return [folder.examine(each, checksums=checksums) for each in batch]
 

@@ -60,7 +60,7 @@ def file_stat(size: int, modified_ns: int, tag: int) -> Stat:
     return Stat(Kind.FILE, _FILE_MODE, size=size, mtime_ns=modified_ns, ctime_ns=modified_ns, inode=tag)
 
 
-class Listing(Scratch):
+class BucketListing(Scratch):
     """The objects that one scan of a bucket has found. Thread-safe. It is closed when its last reader is done."""
 
     def __init__(self) -> None:
@@ -121,7 +121,7 @@ _UNLISTED: Final = file_stat(0, 0, 0)
 _INVALID_KEY: Final = re.compile(r'Path "(.*?)"(?: contained|: Encountered)', re.DOTALL)
 
 
-class Bucket:
+class BucketSource:
     """Reads a set from a bucket. It connects only when it is read.
 
     The constructor raises BadInput for invalid settings.
@@ -141,7 +141,7 @@ class Bucket:
         self._client = provider_client(config, place)
         self._root = f"{place.prefix}/" if place.prefix else ""
         self._excluded = excluding(exclude)
-        self._listing = Listing()
+        self._listing = BucketListing()
         self._absent: dict[bytes, Stat] = {}  # objects that were listed, and not found under that name
         self._ahead: dict[tuple[bytes, Stat], Future[Opened]] = {}
         self._expected = b""  # the file that follows the last one that was opened
@@ -193,7 +193,7 @@ class Bucket:
     def _scan(self) -> None:
         """List the whole prefix, and replace the previous listing only if that succeeds. Raises Unavailable."""
         self._follow_key()
-        listing = Listing()
+        listing = BucketListing()
         try:
             self._list(b"", listing)
         except InvalidPathError as error:
@@ -204,7 +204,7 @@ class Bucket:
         self._absent = {path: stat for path, stat in self._absent.copy().items() if listing.stat(path) == stat}
         self._listing = listing
 
-    def _list(self, folder: bytes, listing: Listing) -> None:
+    def _list(self, folder: bytes, listing: BucketListing) -> None:
         """Add all objects below a folder to ``listing``.
 
         If a key there is no valid path, each subfolder is listed separately, and the one with that key is marked as

@@ -53,7 +53,7 @@ class Stamp(NamedTuple):
         return Stamp(self.after, self.at_us, False, self.earliest_us)
 
 
-class Change(NamedTuple):
+class PathChange(NamedTuple):
     """A path to read. ``size`` is -1 if it seems to be deleted."""
 
     path: bytes
@@ -62,7 +62,7 @@ class Change(NamedTuple):
     ctime_ns: int = 0
 
     @classmethod
-    def of(cls, path: bytes, stamp: Stamp, found: Stat | None) -> Change:
+    def of(cls, path: bytes, stamp: Stamp, found: Stat | None) -> PathChange:
         """Create the change for a path from its status, which is None if the path seems to be deleted."""
         return cls(path, stamp, found.size, found.ctime_ns) if found else cls(path, stamp, -1)
 

@@ -148,7 +148,7 @@ class OutwardLinks:
             return otherwise
 
 
-class Folder:
+class FolderSource:
     """Reads a set from this host's file systems.
 
     A `Watch` sets two hooks. ``before_listing`` is called with each folder and with the root, before they are read.
@@ -496,7 +496,7 @@ def followed_folders(root: Path, follow: Sequence[str]) -> frozenset[bytes]:
     the owner of its target, to root, or to the user of this process.
     """
     found = set()
-    for link, target in Folder(root, follow=follow).roots.items() if follow else ():
+    for link, target in FolderSource(root, follow=follow).roots.items() if follow else ():
         with suppress(OSError):
             owner, folder = os.lstat(bytes(root) + b"/" + link).st_uid, os.lstat(target)
             if link and modes.S_ISDIR(folder.st_mode) and owner in {0, os.geteuid(), folder.st_uid}:

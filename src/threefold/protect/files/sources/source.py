@@ -50,7 +50,7 @@ class Opened(NamedTuple):
     attributes: bytes = b""
 
 
-class Source(Protocol):
+class FileSource(Protocol):
     """The place from which the agent lists and reads a set's files.
 
     Paths are relative, and b"" is the root. The methods block, and are called in threads.

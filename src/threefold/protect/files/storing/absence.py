@@ -38,10 +38,10 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from threefold.protect.files.later.record import Mark, Marks, fingerprint, read_marks, read_state, restore_left
+from threefold.protect.files.later.record import PathMark, PathMarks, fingerprint, read_marks, read_state, restore_left
 from threefold.protect.files.reporting.gaps import Missing
 from threefold.protect.files.sources.changes import is_within
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.mounts import MountWatch, mount_with, own_mounts
 from threefold.protect.files.sources.source import Stat
 from threefold.protect.files.storing.stored import StoredFiles
@@ -72,7 +72,7 @@ class Absence:
 
     def __init__(
         self,
-        folder: Folder,
+        folder: FolderSource,
         stored: StoredFiles,
         recorded: Sequence[Volume],
         *,
@@ -251,10 +251,10 @@ class AwaitedFiles:
     without a restore.
     """
 
-    def __init__(self, folder: Folder, stored: StoredFiles, line: int) -> None:
+    def __init__(self, folder: FolderSource, stored: StoredFiles, line: int) -> None:
         self.left: RestoreLeft | None = None
         self._folder, self._stored, self._line = folder, stored, line
-        self._marks: Marks | None = None  # of the restore that the last review has found
+        self._marks: PathMarks | None = None  # of the restore that the last review has found
         self._last_run = 0  # the set's last run before the recovery
         self._has_seen_restore = False
         self._lock = threading.Lock()
@@ -307,7 +307,7 @@ class AwaitedFiles:
         with self._lock:
             if self._marks is None or version is None or (version.line == self._line and version.run > self._last_run):
                 return False
-            return Mark.PLACED.of(path) not in self._marks
+            return PathMark.PLACED.of(path) not in self._marks
 
 
 def identify(path: bytes) -> str:

@@ -21,13 +21,13 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report, log_event
 from threefold.postgres.host_choice import Superseded
-from threefold.protect.files.reporting.condition import Condition
+from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.reporting.line_figures import LineFigures
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
-from threefold.protect.files.storing.primary_link import NameTakenError, PrimaryLink, connect
+from threefold.protect.files.storing.primary_link import AgentStream, NameTakenError, connect
 from threefold.protect.files.storing.row_lookup import Ready, RowLookup
-from threefold.protect.files.watching.observer import Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.protect.reports.files_beacon import (
     AgentStatus,
     FilesProblem,
@@ -80,11 +80,11 @@ class Agent:
         self._where = where
         self._statistics_period_s = SPARSE_BEACON_S if is_frugal else _BEACON_PERIOD_S
         self._report = report
-        self._conditions = {each.name: Condition(each.location) for each in sets}
+        self._conditions = {each.name: SetObservations(each.location) for each in sets}
         self._keepers: dict[str, Keeper] = {}
         self._keeping: list[asyncio.Task[None]] = []
-        self._primary: Primary | None = None  # the primary for which the present keepers run
-        self._link: PrimaryLink | None = None
+        self._primary: ObservedPrimary | None = None  # the primary for which the present keepers run
+        self._link: AgentStream | None = None
         self._followed: tuple[int | None, int] = (None, 0)  # the system and timeline of the last known primary
         self._connected = asyncio.Event()
         self._reason = "starting"
@@ -221,7 +221,7 @@ class Agent:
         streaming.result()
         self._wait_for("the primary has ended the connection")
 
-    async def _follow(self, link: PrimaryLink) -> None:
+    async def _follow(self, link: AgentStream) -> None:
         """Prepare the keepers for a new connection: resume the present ones if that is safe, or else start new ones.
 
         Resuming saves a scan of each set. It is safe if the primary continues the same history (the same part and
@@ -264,7 +264,7 @@ class Agent:
         await cancel_and_wait(*keeping)
         self._runs.clear()
 
-    async def _keep(self, each: ProtectedSet, primary: Primary, found_run: int) -> None:
+    async def _keep(self, each: ProtectedSet, primary: ObservedPrimary, found_run: int) -> None:
         """Keep one set protected: run a keeper for it, and start a new one after a pause whenever it fails.
 
         A keeper starts only while the agent is connected. ``found_run`` is the set's newest run at the connection.
@@ -297,7 +297,7 @@ class Agent:
 
         Other hosts change such files without an event in this kernel, so commits cannot wait for them.
         """
-        if not each.waits or not isinstance(each.source, Folder):
+        if not each.waits or not isinstance(each.source, FolderSource):
             return each
         if kind := each.source.remote_file_system():
             self._report(f"commits cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
@@ -435,7 +435,7 @@ class Agent:
                 self._report("files stored", set=new.name, files=new.files, bytes=new.bytes, commits_can_wait=new.waits)
 
 
-def _continues(old: Primary, new: Primary) -> bool:
+def _continues(old: ObservedPrimary, new: ObservedPrimary) -> bool:
     """Decide whether the primary of a new connection has the same part and timeline, and no lower position."""
     return (old.part, old.timeline) == (new.part, new.timeline) and old.position <= new.position
 

@@ -12,9 +12,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from threefold.protect.files.sources.changes import Change, Stamp, ancestors, is_within
-from threefold.protect.files.sources.folder import Folder
-from threefold.protect.files.sources.source import Opened, Source, Stat
+from threefold.protect.files.sources.changes import PathChange, Stamp, ancestors, is_within
+from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.source import FileSource, Opened, Stat
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files import attributes
 from threefold.storage.files.packing import Packer
@@ -62,7 +62,7 @@ def _arrival(stamp: Stamp, ctime_ns: int, folders: FolderTimes, ahead_us: int) -
     return max(arrived_us, stamp.since_us)
 
 
-class Read(NamedTuple):
+class PathRead(NamedTuple):
     """The result of reading one changed path: its new ``version``, still without the WAL positions and the time.
 
     ``previous`` is the stored version that it replaces. ``reused`` has its chunks that the stores have already, and
@@ -70,7 +70,7 @@ class Read(NamedTuple):
     ``appended`` says that the file begins with the whole content of ``previous``.
     """
 
-    change: Change
+    change: PathChange
     version: Version
     previous: Version | None
     reused: frozenset[bytes] = frozenset()
@@ -79,13 +79,13 @@ class Read(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadContext:
     """What all batches of a run need to read files: the source, the stored versions, and the namer of chunks.
 
     ``may_delete`` decides whether a path that is absent may be stored as deleted.
     """
 
-    source: Source
+    source: FileSource
     stored: StoredFiles
     namer: ChunkNamer
     may_delete: Callable[[bytes], bool]
@@ -101,23 +101,23 @@ class Batch:
     without knowing these reads.
     """
 
-    reading: Reading
+    reading: ReadContext
     packer: Packer
-    reads: dict[bytes, Read] = field(default_factory=dict)
+    reads: dict[bytes, PathRead] = field(default_factory=dict)
     examined: list[bytes] = field(default_factory=list)
     folders: set[bytes] = field(default_factory=set)
-    unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
+    unreadable: list[tuple[PathChange, OSError]] = field(default_factory=list)
     vanished: bool = False  # a file was gone before it was read, so it may be elsewhere now
     replaced: set[bytes] = field(default_factory=set)
     released: set[bytes] = field(default_factory=set)
     compared: set[bytes] = field(default_factory=set)
-    deleted_since: list[Change] = field(default_factory=list)  # read, and gone when they were read again
+    deleted_since: list[PathChange] = field(default_factory=list)  # read, and gone when they were read again
     cancelled: bool = False
     has_attributes: bool = False  # a file with extended attributes was found
     _packed: set[bytes] = field(default_factory=set)
     _folder_times: dict[bytes, tuple[int, int]] = field(default_factory=dict)
 
-    def read(self, changes: Sequence[Change]) -> Iterator[bool]:
+    def read(self, changes: Sequence[PathChange]) -> Iterator[bool]:
         """Read the changed paths into the batch, in steps between which the caller does the asynchronous work. Blocks.
 
         It yields whenever a pack is full and has to be uploaded, and when `StoredFiles.takes_attributes` has to be
@@ -139,24 +139,24 @@ class Batch:
             except OSError as error:
                 self.unreadable.append((change, error))
 
-    def drop_overtaken(self) -> list[Change]:
+    def drop_overtaken(self) -> list[PathChange]:
         """Remove the reads that another entry or a scan has overtaken, and return their changes to be read again."""
         stale = [each.change for each in self.reads.values() if self._is_overtaken(each)]
         for change in stale:
             del self.reads[change.path]
         return stale
 
-    def within(self, trees: Container[bytes]) -> list[Change]:
+    def within(self, trees: Container[bytes]) -> list[PathChange]:
         """Return the changes whose new versions this batch already has at or below one of these trees."""
         return [each.change for path, each in self.reads.items() if is_within(path, trees)]
 
-    def _prefetch(self, changes: Iterable[Change]) -> None:
+    def _prefetch(self, changes: Iterable[PathChange]) -> None:
         """Tell the source that these files will be read soon, so that the disk can fetch them early."""
         for change in changes:
             if change.size > 0:
                 self.reading.source.prefetch(change.path)
 
-    def _is_overtaken(self, read: Read) -> bool:
+    def _is_overtaken(self, read: PathRead) -> bool:
         """Decide whether a read may be outdated by what has happened since the batch was opened.
 
         It is if another entry has dealt with its path or has released a chunk that it reuses. It also is if it replaces
@@ -167,7 +167,7 @@ class Batch:
             return True
         return bool(self.compared) and read.previous is not None and is_within(path, self.compared)
 
-    def _gone(self, change: Change, previous: Version | None) -> None:
+    def _gone(self, change: PathChange, previous: Version | None) -> None:
         """Handle a path that does not exist: add its deletion to the batch, if it is stored and may count as deleted.
 
         If this batch has already read the file, that content stays, and the deletion is left to the next round.
@@ -177,9 +177,9 @@ class Batch:
         if first and first.version.kind:
             self.deleted_since.append(change)
         elif previous is not None and self.reading.may_delete(change.path):
-            self.reads.setdefault(change.path, Read(change, Version(change.path), previous))
+            self.reads.setdefault(change.path, PathRead(change, Version(change.path), previous))
 
-    def _found(self, change: Change, previous: Version | None, opened: Opened) -> Iterator[bool]:
+    def _found(self, change: PathChange, previous: Version | None, opened: Opened) -> Iterator[bool]:
         """Read an existing path into the batch, and keep its version if that differs from the stored one.
 
         It yields as `read` does.
@@ -215,20 +215,20 @@ class Batch:
             if first:  # its stamp is the earlier one, and a stamp must never be too high
                 change = first.change
             folders = self._times_above(change)
-            self.reads[change.path] = Read(change, version, previous, frozenset(reused), folders, appended)
+            self.reads[change.path] = PathRead(change, version, previous, frozenset(reused), folders, appended)
 
     def _is_content_of(self, version: Version, names: bytearray, rest: bytes) -> bool:
         """Decide whether a version consists of the chunks with these ``names``, followed by the bytes ``rest``."""
         return version.data.startswith(names) and self.reading.namer.is_named(rest, version.data[len(names) :])
 
-    def _times_above(self, change: Change) -> FolderTimes:
+    def _times_above(self, change: PathChange) -> FolderTimes:
         """Return the ctime and the mtime of each folder above a path, from which batch.py estimates a change's time.
 
         The result is empty unless the change is in a folder, was not watched, and has an earliest possible time.
         """
         source = self.reading.source
         known = self._folder_times
-        if change.stamp.watched or not change.stamp.since_us or not isinstance(source, Folder):
+        if change.stamp.watched or not change.stamp.since_us or not isinstance(source, FolderSource):
             return ()
         return [known.get(each) or known.setdefault(each, source.times(each)) for each in ancestors(change.path)]
 

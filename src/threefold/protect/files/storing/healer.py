@@ -15,8 +15,8 @@ from typing import Final
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.protect.files.restoring.lost_content import LostContent, assess_set, find_lost, remedy_for_lost_beginning
-from threefold.protect.files.storing.batch import Batch, Reading, chunks_from
-from threefold.protect.files.storing.recorder import Recorder
+from threefold.protect.files.storing.batch import Batch, ReadContext, chunks_from
+from threefold.protect.files.storing.recorder import JournalRecorder
 from threefold.protect.reports.lost_data import FILES, Damage, read_integrity, record_integrity
 from threefold.protect.reports.lost_data_signal import keep_healed
 from threefold.storage.files.catalogue import LostListError, open_catalogue
@@ -37,7 +37,9 @@ class _NewRunError(ThreefoldError):
 class Healer:
     """Heals one set during one run. ``confirmed`` returns the keeper's WAL position, or 0 before its first scan."""
 
-    def __init__(self, stores: SetStores, recorder: Recorder, reading: Reading, confirmed: Callable[[], int]) -> None:
+    def __init__(
+        self, stores: SetStores, recorder: JournalRecorder, reading: ReadContext, confirmed: Callable[[], int]
+    ) -> None:
         """Prepare to heal the set without sending a request."""
         self._stores = stores.another()
         self._subject = FILES + stores.name

@@ -17,13 +17,13 @@ from threefold.protect.files.sources.changes import (
     WAIT_BYTES,
     WAIT_FILE_BYTES,
     WAIT_FILES,
-    Change,
     Noticed,
+    PathChange,
     Stamp,
 )
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.plain_files import Found
-from threefold.protect.files.sources.source import Source, Stat
+from threefold.protect.files.sources.source import FileSource, Stat
 from threefold.protect.files.storing.absence import Absence
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.version import Kind, Version
@@ -38,7 +38,7 @@ CREATE TABLE changes (gone, path BLOB, after, at, watched, since, size, ctime, P
 _NEWEST: Final = (1000, 32_000_000)  # of too many changes, commits wait for this many of the newest files and bytes
 
 
-class Backlog(Scratch):
+class ChangeBacklog(Scratch):
     """A queue of the changes that are stored in the background. Thread-safe.
 
     ``files`` and ``size`` count them, and ``earliest`` is their earliest stamp since the backlog was last empty. All
@@ -52,14 +52,14 @@ class Backlog(Scratch):
         self.earliest: Stamp | None = None
         self._counting = threading.RLock()
 
-    def add(self, changes: Iterable[Change]) -> None:
+    def add(self, changes: Iterable[PathChange]) -> None:
         """Add changes to the backlog. A path that is there already keeps its stamp."""
         rest = iter(changes)
         while some := list(islice(rest, _ADDED_AT_ONCE)):
             with self._counting:
                 self._insert({(each.size < 0, each.path): each for each in reversed(some)})
 
-    def _insert(self, new: dict[tuple[bool, bytes], Change]) -> None:
+    def _insert(self, new: dict[tuple[bool, bytes], PathChange]) -> None:
         """Insert the changes whose keys are new, in one statement, because a scan can find thousands."""
         known = f"SELECT gone, path FROM changes WHERE gone IN (0, 1) AND path IN (?{',?' * (len(new) - 1)})"  # noqa: S608
         for key in self.query(known, *(path for _, path in new)):
@@ -77,7 +77,7 @@ class Backlog(Scratch):
         """Return the paths of up to ``count`` files in the backlog that are not taken yet, without deletions."""
         return [path for (path,) in self.query("SELECT path FROM changes WHERE gone = 0 LIMIT ?", count)]
 
-    def take(self, files: int, size: int) -> list[Change]:
+    def take(self, files: int, size: int) -> list[PathChange]:
         """Remove and return the next changes to store: up to ``files`` of them and ``size`` bytes, but at least one.
 
         They still count as pending until `done` is called with them.
@@ -86,7 +86,7 @@ class Backlog(Scratch):
             rows = self.query("SELECT * FROM changes LIMIT ?", files)
             return self._remove(_up_to(rows, size) or rows[:1])
 
-    def take_newest(self, files: int, size: int) -> list[Change]:
+    def take_newest(self, files: int, size: int) -> list[PathChange]:
         """Remove and return the files that were changed last, up to ``files`` of them and ``size`` bytes.
 
         Waiting commits most likely refer to these, so a round stores them. They count as done immediately.
@@ -97,17 +97,17 @@ class Backlog(Scratch):
             self.done(taken)
             return taken
 
-    def done(self, changes: Sequence[Change]) -> None:
+    def done(self, changes: Sequence[PathChange]) -> None:
         """Stop counting changes that were taken as pending, because they are stored or a round has them."""
         with self._counting:
             self.files -= len(changes)
             self.size -= sum(max(each.size, 0) for each in changes)
             self.earliest = self.earliest if self.files else None
 
-    def _remove(self, rows: Sequence[Any]) -> list[Change]:
+    def _remove(self, rows: Sequence[Any]) -> list[PathChange]:
         """Delete these rows from the backlog's table, and return them as changes."""
         self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])
-        return [Change(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:]) for row in rows]
+        return [PathChange(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:]) for row in rows]
 
 
 def _up_to(rows: Sequence[Any], size: int) -> Sequence[Any]:
@@ -128,24 +128,24 @@ class Intake:
     ``is_empty_bucket``, which is None unless a whole bucket was scanned.
     """
 
-    source: Source
+    source: FileSource
     stored: StoredFiles
-    backlog: Backlog
+    backlog: ChangeBacklog
     doubt_ns: int
     absence: Absence | None
-    unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
+    unreadable: list[tuple[PathChange, OSError]] = field(default_factory=list)
     is_empty_bucket: bool | None = None
     cancelled: bool = False
     is_awaited: bool = False  # commits wait for this comparison, so a large scan may use all cores
 
-    def waited_for(self, noticed: Noticed) -> list[Change]:
+    def waited_for(self, noticed: Noticed) -> list[PathChange]:
         """Return the changes that commits wait for, deletions last, and add the others to the backlog.
 
         A file above `WAIT_FILE_BYTES` always goes to the backlog. If the changes together exceed `WAIT_FILES` or
         `WAIT_BYTES`, all go there, and only the newest files come back as the result.
         """
         changes = self.changes(noticed)
-        found: dict[bytes, Change] = {}
+        found: dict[bytes, PathChange] = {}
         size = 0
         for change in changes:
             if change.size > WAIT_FILE_BYTES:
@@ -159,7 +159,7 @@ class Intake:
                     return self.backlog.take_newest(*_NEWEST)
         return sorted(found.values(), key=lambda change: change.size < 0)
 
-    def changes(self, noticed: Noticed) -> Iterator[Change]:
+    def changes(self, noticed: Noticed) -> Iterator[PathChange]:
         """Yield a change for each noticed path, for its changed hard links, and for what differs in each noticed tree.
 
         A scan of the whole set first checks which volumes are absent. An empty bucket yields no deletions.
@@ -175,7 +175,7 @@ class Intake:
         for (inode, in_place), stamp in inodes.items():
             for other, changed in self._other_names(inode, noticed.paths, in_place=in_place):
                 yield from self._checked(other, stamp, changed)
-        has_attributes = self.source.has_attributes if isinstance(self.source, Folder) else lambda _: False
+        has_attributes = self.source.has_attributes if isinstance(self.source, FolderSource) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
             for path, found in self.stored.differences(tree, self._scan(tree), self.doubt_ns, has_attributes):
                 if not (found is None and self.is_empty_bucket):
@@ -191,7 +191,7 @@ class Intake:
 
         They are those of the file that is at the path and of the stored one, each with whether the two are the same.
         """
-        if not (isinstance(self.source, Folder) and self.source.has_hard_links):
+        if not (isinstance(self.source, FolderSource) and self.source.has_hard_links):
             return []
         files = (each for each in (found, self.stored.current(path)) if isinstance(each, Stat | Version))
         inodes = [each.inode for each in files if each.kind is Kind.FILE]
@@ -212,7 +212,7 @@ class Intake:
 
     def _scan(self, tree: bytes) -> Iterator[Found]:
         """Walk a tree of the source until the comparison is cancelled, with a folder's regular files in groups."""
-        if not isinstance(self.source, Folder):
+        if not isinstance(self.source, FolderSource):
             yield from self._walk(tree)
             return
         with closing(self.source.scan(tree, in_processes=self.is_awaited)) as found:
@@ -238,7 +238,7 @@ class Intake:
                 raise InterruptedError
             yield each
 
-    def _checked(self, path: bytes, stamp: Stamp, found: Stat | OSError | None) -> Iterator[Change]:
+    def _checked(self, path: bytes, stamp: Stamp, found: Stat | OSError | None) -> Iterator[PathChange]:
         """Yield the change for a path, unless its stored version has to stay. ``found`` is None for an absent path.
 
         The version stays if the path is unreadable, which is noted in ``unreadable``, or if its volume is absent. It
@@ -246,7 +246,7 @@ class Intake:
         """
         if isinstance(found, OSError):
             if len(self.unreadable) < UNREADABLE_MAX:
-                self.unreadable.append((Change(path, stamp, 0), found))
+                self.unreadable.append((PathChange(path, stamp, 0), found))
             return
         if found is None:
             if self.absence is not None and self.absence.awaited.keeps(path):
@@ -255,4 +255,4 @@ class Intake:
         elif self.absence is not None and self.absence.awaited.is_as_restored(path, found):
             return
         if self.absence is None or not self.absence.keeps(path, is_gone=found is None):
-            yield Change.of(path, stamp, found)
+            yield PathChange.of(path, stamp, found)

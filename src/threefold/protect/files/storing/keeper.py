@@ -24,19 +24,19 @@ from typing import Final, TypeVar
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.files.reporting.condition import Condition
-from threefold.protect.files.sources.changes import WAIT_FILES, Change, Noticed, Stamp
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.reporting.condition import SetObservations
+from threefold.protect.files.sources.changes import WAIT_FILES, Noticed, PathChange, Stamp
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.holes import FileNamer
 from threefold.protect.files.storing.absence import Absence
-from threefold.protect.files.storing.batch import Batch, Reading
+from threefold.protect.files.storing.batch import Batch, ReadContext
 from threefold.protect.files.storing.healer import Healer
-from threefold.protect.files.storing.intake import Backlog, Intake
-from threefold.protect.files.storing.recorder import Lane, Progress, Recorder, begin_recording
+from threefold.protect.files.storing.intake import ChangeBacklog, Intake
+from threefold.protect.files.storing.recorder import JournalRecorder, Lane, SetProgress, begin_recording
 from threefold.protect.files.storing.reporter import Reporter
 from threefold.protect.files.storing.reviews import look_for_containers, may_store_attributes, review_regularly
 from threefold.protect.files.storing.stored import StoredFiles
-from threefold.protect.files.watching.observer import Observer, Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.storage.files.objects import NEVER_SCANNED
 from threefold.storage.files.version import microseconds
@@ -76,7 +76,11 @@ class Keeper:
     """
 
     def __init__(
-        self, protected: ProtectedSet, primary: Primary, condition: Condition, on_confirmed: Callable[[], None]
+        self,
+        protected: ProtectedSet,
+        primary: ObservedPrimary,
+        condition: SetObservations,
+        on_confirmed: Callable[[], None],
     ) -> None:
         """Build the observer, the backlog and the reporter of one set. Nothing is scanned or stored yet."""
         self.confirmed = 0
@@ -86,14 +90,14 @@ class Keeper:
         self._condition = condition
         self._on_confirmed = on_confirmed
         self._observer = Observer(protected, primary, condition)
-        self._backlog = Backlog()
+        self._backlog = ChangeBacklog()
         self._reporter = Reporter(protected, primary, condition, self._observer, self._backlog)
-        self._recorder: Recorder | None = None
+        self._recorder: JournalRecorder | None = None
         self._absence: Absence | None = None
         self._is_storing_deferred = False
         self._waits: deque[_Wait] = deque()
         self._round: list[Stamp] = []  # the stamps of the changes that the running round has taken
-        self._from_backlog: Sequence[Change] = ()
+        self._from_backlog: Sequence[PathChange] = ()
         self._is_backlog_sent = False  # an entry has all of ``_from_backlog``, and is not settled yet
         self._scanned = self._first_copy = False
         self._store_seconds = 0.0
@@ -152,7 +156,7 @@ class Keeper:
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
             await look_for_containers(self._set)
-            if isinstance(self._set.source, Folder):
+            if isinstance(self._set.source, FolderSource):
                 self._absence = stack.enter_context(closing(self._absence_of(self._set.source, recorder)))
             self._first_copy = recorder.completeness.pending == NEVER_SCANNED
             stored_to = Stamp(recorder.completeness.up_to, recorder.known_us)
@@ -161,7 +165,7 @@ class Keeper:
             self._recorder = recorder
             recorder.writer.on_change = self._settled
             may_delete = self._absence.may_delete if self._absence else lambda _: True
-            reading = Reading(self._set.source, recorder.stored, FileNamer(stores.keyring), may_delete)
+            reading = ReadContext(self._set.source, recorder.stored, FileNamer(stores.keyring), may_delete)
             uploads = {}
             for lane in Lane:
                 is_awaited = self._set.waits and lane is Lane.ROUND
@@ -205,7 +209,7 @@ class Keeper:
             store_seconds=self._store_seconds,
         )
 
-    def _absence_of(self, folder: Folder, recorder: Recorder) -> Absence:
+    def _absence_of(self, folder: FolderSource, recorder: JournalRecorder) -> Absence:
         """Create the `Absence` that tells deleted files from those of an absent volume during this run."""
         return Absence(
             folder,
@@ -263,7 +267,7 @@ class Keeper:
         if self._observer.noticed.has_closed:
             self._wake.set()
 
-    async def _ticks(self, recorder: Recorder) -> None:
+    async def _ticks(self, recorder: JournalRecorder) -> None:
         """Run the timed work every `_TICK_S`: due scans, rounds and compactions. Raises the writer's failure."""
         while True:
             if recorder.writer.failure:
@@ -273,7 +277,7 @@ class Keeper:
             recorder.compact_if_due(busy=bool(self._backlog.files))
             await self._clock.sleep(_TICK_S)
 
-    async def _rounds(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+    async def _rounds(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
         """Store the noticed changes as one entry after another, and release the WAL position that waits for each.
 
         The position is noted before the round takes the changes, so it covers no later event. If another entry has
@@ -300,7 +304,7 @@ class Keeper:
             self._wake_backlog.set()
             self.received()
 
-    async def _read_noticed(self, recorder: Recorder, batch: Batch, began: float) -> bool:
+    async def _read_noticed(self, recorder: JournalRecorder, batch: Batch, began: float) -> bool:
         """Read the noticed changes into a round's batch, and return whether they included a scan of the whole set.
 
         A file that has vanished may have moved, so the events since then are read too, up to `_REREADS` times. An error
@@ -334,7 +338,7 @@ class Keeper:
                 break
         return whole
 
-    async def _compare(self, noticed: Noticed, reading: Reading, doubt_ns: int) -> list[Change]:
+    async def _compare(self, noticed: Noticed, reading: ReadContext, doubt_ns: int) -> list[PathChange]:
         """Return the noticed changes that this round has to read, and put those beyond its limits into the backlog.
 
         ``doubt_ns`` is the ctime from which on a scanned file is read although its status is unchanged.
@@ -358,7 +362,7 @@ class Keeper:
         for each in intake.unreadable:
             self._condition.cannot_read(*each)
 
-    async def _read(self, batch: Batch, changes: Sequence[Change]) -> None:
+    async def _read(self, batch: Batch, changes: Sequence[PathChange]) -> None:
         """Read the changed files into a batch, and upload each pack that fills up. Much work runs in a thread."""
         steps = batch.read(changes)
         few = self._set.waits and len(changes) <= _FEW_FILES and sum(each.size for each in changes) <= _FEW_BYTES
@@ -371,7 +375,7 @@ class Keeper:
                 batch.reading.stored.takes_attributes = await may_store_attributes(self._set, warn=True)
             await batch.packer.upload_full()
 
-    async def _work_off_backlog(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+    async def _work_off_backlog(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
         """Store the backlog in the background, one entry at a time. A change is pending until it is on two stores."""
         while True:
             await self._wake_backlog.wait()
@@ -391,14 +395,14 @@ class Keeper:
                 self._is_backlog_sent = False
             self._first_copy = self._first_copy and bool(self._backlog.files)
 
-    async def _take_backlog(self) -> Sequence[Change]:
+    async def _take_backlog(self) -> Sequence[PathChange]:
         """Take the changes for one entry from the backlog, and remember them as being stored."""
         rate = quorum_rate(self._set.stores.stores.values())
         size = int(min(max(rate * _BACKLOG_S, _FEW_BYTES), _BACKLOG_BYTES))
         self._from_backlog = await asyncio.to_thread(self._backlog.take, WAIT_FILES, size)
         return self._from_backlog
 
-    async def _store_deferred(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+    async def _store_deferred(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
         """Regularly store the open and the busy files. They are gaps of their own, and so do not count as pending."""
         while True:
             began = self._clock.monotonic()
@@ -414,7 +418,7 @@ class Keeper:
             factor, max_pause_s = _DEFERRED_PAUSE
             await self._clock.sleep(min(1.0 + factor * (self._clock.monotonic() - began), max_pause_s))
 
-    async def _check_regularly(self, recorder: Recorder) -> None:
+    async def _check_regularly(self, recorder: JournalRecorder) -> None:
         """Look every second for what no event announces, and record changed gaps in the journal.
 
         This runs the hourly scan, and retries unreadable paths. Their changes go to the backlog, so commits do not
@@ -443,11 +447,13 @@ class Keeper:
 
         It also looks for links whose target has appeared, which no event announces either.
         """
-        if isinstance(self._set.source, Folder):
+        if isinstance(self._set.source, FolderSource):
             self._set.source.look_for_link_targets()
         return self._set.waits and self._absence is not None and self._absence.needs_review()
 
-    async def _in_background(self, noticed: Noticed, recorder: Recorder, use: Callable[[Iterable[Change]], T]) -> T:
+    async def _in_background(
+        self, noticed: Noticed, recorder: JournalRecorder, use: Callable[[Iterable[PathChange]], T]
+    ) -> T:
         """Compare paths with the stored files outside a round, and give the changes to ``use``, in another thread."""
         now_ns = microseconds(self._clock.now()) * 1000
         intake = Intake(self._set.source, recorder.stored, self._backlog, now_ns, self._absence)
@@ -460,7 +466,7 @@ class Keeper:
 
     # --- what an entry says about the rest ---
 
-    def _progress(self, lane: Lane | None = None) -> Progress:
+    def _progress(self, lane: Lane | None = None) -> SetProgress:
         """Work out how far the set is completely stored once an entry of ``lane`` is, and bring the gaps up to date.
 
         The earliest change that is still outstanding sets the limit, whether it is unnoticed, noticed, in a round, in
@@ -470,9 +476,9 @@ class Keeper:
         is_sent = lane is Lane.BACKLOG or self._is_backlog_sent
         unstored = self._reporter.unstored(() if is_sent else self._from_backlog)
         if recorder is None:
-            return Progress(0, NEVER_SCANNED, 0, unstored)
+            return SetProgress(0, NEVER_SCANNED, 0, unstored)
         if not self._scanned:  # until its first scan, this run repeats what the earlier ones have recorded
-            return Progress(recorder.completeness.up_to, recorder.completeness.pending, 0, unstored)
+            return SetProgress(recorder.completeness.up_to, recorder.completeness.pending, 0, unstored)
         now_us = self._primary.now_us()
         observed = self._reporter.observed(self._absence)
         round_began_us = min([now_us, *(each.at_us for each in self._round)])
@@ -491,4 +497,6 @@ class Keeper:
             positions.append(recorder.completeness.up_to)  # a scan gives these paths later stamps
         else:
             positions += [change.stamp.after for change, _ in unreadable.values()]
-        return Progress(min(positions), pending + len(unreadable), min(each.earliest_us for each in stamps), unstored)
+        return SetProgress(
+            min(positions), pending + len(unreadable), min(each.earliest_us for each in stamps), unstored
+        )

@@ -24,7 +24,7 @@ from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.primary_shutdown import unless_blocking_shutdown
 from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.files.watching.observer import Primary
+from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.protect.primary.agent_links import CUT_OFF
 from threefold.protect.production.judgement import read_postmaster
 from threefold.protect.production.life import leads_for
@@ -45,14 +45,14 @@ class NameTakenError(Unavailable):
     """Another agent is connected under the same standby name."""
 
 
-class PrimaryLink:
+class AgentStream:
     """An open replication stream on which the files agent learns the primary's position, and confirms positions.
 
     The link keeps ``primary`` up to date. ``dsn`` names all hosts of the system, so that the link can notice the
     promotion of another one.
     """
 
-    def __init__(self, link: ReplicationLink, primary: Primary, dsn: str, system_id: int) -> None:
+    def __init__(self, link: ReplicationLink, primary: ObservedPrimary, dsn: str, system_id: int) -> None:
         """Wrap the open replication ``link`` to the primary, with no position confirmed yet.
 
         ``system_id`` is PostgreSQL's system identifier of that primary.
@@ -138,7 +138,7 @@ class PrimaryLink:
 @asynccontextmanager
 async def connect(
     dsn: str, standby: str, stores: SetStores, system_id: int | None = None, timeline: int = 0
-) -> AsyncIterator[PrimaryLink]:
+) -> AsyncIterator[AgentStream]:
     """Open the agent's replication stream under the name ``standby``, from the primary's present position on.
 
     The server must be the primary whose log the DRaaS server writes. ``system_id`` and ``timeline`` are those of the
@@ -166,8 +166,8 @@ async def connect(
         await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
         forks = tuple((each.timeline, each.at) for each in history.switches)
         recoveries = recoveries_in(at.timeline, history_file)
-        primary = Primary(clock, part, at.timeline, forks, at.flushed, ahead_us, recoveries)
-        yield PrimaryLink(link, primary, dsn, at.system_id)
+        primary = ObservedPrimary(clock, part, at.timeline, forks, at.flushed, ahead_us, recoveries)
+        yield AgentStream(link, primary, dsn, at.system_id)
 
 
 async def measure_ahead(link: ReplicationLink, clock: Clock) -> int:

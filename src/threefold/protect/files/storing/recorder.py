@@ -2,7 +2,7 @@
 
 Up to three batches are read at the same time, one for each `Lane`, and any of them can be sent first. An older read
 must not replace a newer version, nor name a chunk that prune may delete. So each entry tells the open batches what it
-has changed, and `Recorder.append` drops the reads that were overtaken, which are then repeated.
+has changed, and `JournalRecorder.append` drops the reads that were overtaken, which are then repeated.
 
 A new branch does not inherit from the lines that a clone has written (`foreign_lines`).
 A clone has the timeline and the recoveries of its original. If it leads a part of the log, and the original then leads
@@ -22,15 +22,15 @@ from typing import Final, NamedTuple
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.protect.files.reporting.condition import Condition
+from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.reporting.gaps import GapBook
 from threefold.protect.files.restoring.parents import read_parents
-from threefold.protect.files.sources.changes import Change
-from threefold.protect.files.sources.folder import Folder
-from threefold.protect.files.sources.source import Source, Stat
-from threefold.protect.files.storing.batch import Batch, Read, Reading, time_of_change
+from threefold.protect.files.sources.changes import PathChange
+from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.source import FileSource, Stat
+from threefold.protect.files.storing.batch import Batch, PathRead, ReadContext, time_of_change
 from threefold.protect.files.storing.stored import StoredFiles
-from threefold.protect.files.watching.observer import Primary, ProtectedSet
+from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue, LostListError
 from threefold.storage.files.choice import Lineage, Moment, new_branch
@@ -57,7 +57,7 @@ class Lane(Enum):
     DEFERRED = auto()  # open and busy files
 
 
-class Progress(NamedTuple):
+class SetProgress(NamedTuple):
     """How far the set is completely stored, as an entry records it.
 
     Every change from before the WAL position ``up_to`` and the time ``known_us`` is stored. ``pending`` counts the
@@ -71,7 +71,7 @@ class Progress(NamedTuple):
     unstored: tuple[Unstored, ...]
 
 
-class Recorder:
+class JournalRecorder:
     """Writes the entries of one run, and keeps ``stored`` equal to what the entries that were sent say.
 
     ``completeness`` is that of the last entry. ``summary`` describes the journal at the start of the run, and
@@ -82,8 +82,8 @@ class Recorder:
     def __init__(
         self,
         protected: ProtectedSet,
-        primary: Primary,
-        condition: Condition,
+        primary: ObservedPrimary,
+        condition: SetObservations,
         catalogue: Catalogue,
         writer: JournalWriter,
     ) -> None:
@@ -137,7 +137,7 @@ class Recorder:
         return self._sent_at[0][1] if self._sent_at else None
 
     @contextmanager
-    def batch(self, reading: Reading, uploads: Uploads) -> Iterator[Batch]:
+    def batch(self, reading: ReadContext, uploads: Uploads) -> Iterator[Batch]:
         """Open an empty batch for one entry. While it is open, it learns what the other entries change.
 
         At the exit, a thread that still reads into the batch is told to stop, and prune may delete the packs of an
@@ -163,8 +163,8 @@ class Recorder:
                 other.compared.update(trees)
 
     async def append(
-        self, batch: Batch, uploads: Uploads, lane: Lane, progress: Callable[[Lane], Progress]
-    ) -> list[Change]:
+        self, batch: Batch, uploads: Uploads, lane: Lane, progress: Callable[[Lane], SetProgress]
+    ) -> list[PathChange]:
         """Send a batch to the journal as an entry, if it says anything new, and return the changes to read again.
 
         Those are the changes whose reads another entry has overtaken. The batch's packs are on two stores before the
@@ -215,7 +215,7 @@ class Recorder:
         self._send(replace(entry, completeness=(self.completeness,), unstored=self._unstored), own_pack, batch.packer)
         await self.writer.wait_for_slots(self.writer.sent)
 
-    async def record_gaps(self, progress: Callable[[], Progress]) -> None:
+    async def record_gaps(self, progress: Callable[[], SetProgress]) -> None:
         """Send an entry without files if the gaps, or the paths that the stores lack, differ from the journal's."""
         if progress().unstored != self._unstored or self.gaps.has_news:
             await self.writer.wait_for_room()
@@ -229,7 +229,7 @@ class Recorder:
             self._send(JournalEntry(completeness=(self.completeness,), unstored=self._unstored, parents=parents))
             self._parents = parents
 
-    async def record_stop(self, progress: Callable[[], Progress]) -> None:
+    async def record_stop(self, progress: Callable[[], SetProgress]) -> None:
         """Store the position and the time at which the agent ends, and wait until that entry is on two stores.
 
         The next run's scan finds the later changes.
@@ -316,7 +316,7 @@ class Recorder:
             other.released.update(released - named)
         return records
 
-    def _stamped(self, read: Read, now_us: int) -> Version:
+    def _stamped(self, read: PathRead, now_us: int) -> Version:
         """Complete a read's version with its origin: the run, the line, two WAL positions and the time of the change.
 
         Its position ``after`` is never below that of the path's previous version.
@@ -333,15 +333,17 @@ class Recorder:
 
 
 @asynccontextmanager
-async def begin_recording(protected: ProtectedSet, primary: Primary, condition: Condition) -> AsyncIterator[Recorder]:
-    """Take over the set's journal with a new run, and provide the `Recorder` of that run until the exit.
+async def begin_recording(
+    protected: ProtectedSet, primary: ObservedPrimary, condition: SetObservations
+) -> AsyncIterator[JournalRecorder]:
+    """Take over the set's journal with a new run, and provide the `JournalRecorder` of that run until the exit.
 
     The set's figures in ``condition`` are set from the stored files. Raises as `begin_run` does.
     """
     catalogue = Catalogue(protected.stores, chunks=False, in_blocks=True)
     try:
         writer = await begin_run(catalogue, lambda _, run: _opening(protected, primary, catalogue, run))
-        recorder = Recorder(protected, primary, condition, catalogue, writer)
+        recorder = JournalRecorder(protected, primary, condition, catalogue, writer)
         try:
             await _supersede_prune(catalogue, line_of(primary.part, primary.timeline), writer.run)
             condition.files, condition.size, recorder.last_change_ns = await asyncio.to_thread(recorder.stored.totals)
@@ -371,7 +373,7 @@ async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
         raise Unavailable(f"a new history of {stores.name} began during a compaction; its files are compared again")
 
 
-def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, run: int) -> JournalEntry:
+def _opening(protected: ProtectedSet, primary: ObservedPrimary, catalogue: Catalogue, run: int) -> JournalEntry:
     """Build the first entry of a run (slot 0), which begins a branch if the primary is on a new line.
 
     The new branch inherits versions, and its parent's completeness up to the position where the histories separate.
@@ -394,13 +396,13 @@ def _opening(protected: ProtectedSet, primary: Primary, catalogue: Catalogue, ru
     )
 
 
-def foreign_lines(catalogue: Catalogue, source: Source, timeline: int) -> set[int]:
+def foreign_lines(catalogue: Catalogue, source: FileSource, timeline: int) -> set[int]:
     """Return the lines of this timeline after the last one that has stored a file of this very folder. Blocks.
 
     A file is recognised by its inode and its ctime. If the folder has no such file, no line counts as foreign.
     """
     lines = {line for line in catalogue.summary.branches if timeline_of(line) == timeline}
-    if len(lines) < 2 or not isinstance(source, Folder):
+    if len(lines) < 2 or not isinstance(source, FolderSource):
         return set()
     later = lines
     for _, records in catalogue.table.walk():

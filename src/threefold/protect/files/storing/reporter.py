@@ -11,14 +11,14 @@ from typing import Final
 
 from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
-from threefold.protect.files.reporting.condition import Condition
-from threefold.protect.files.reporting.gaps import Observed
-from threefold.protect.files.sources.changes import MAX_NAMED, Change, unstored_paths
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.reporting.condition import SetObservations
+from threefold.protect.files.reporting.gaps import ObservedSet
+from threefold.protect.files.sources.changes import MAX_NAMED, PathChange, unstored_paths
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.absence import Absence
-from threefold.protect.files.storing.intake import Backlog
-from threefold.protect.files.storing.recorder import Recorder
-from threefold.protect.files.watching.observer import Observer, Primary, ProtectedSet
+from threefold.protect.files.storing.intake import ChangeBacklog
+from threefold.protect.files.storing.recorder import JournalRecorder
+from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
 from threefold.storage.files.objects import Unstored
 from threefold.storage.files.version import shown, time_of
@@ -31,7 +31,12 @@ class Reporter:
     """Collects the figures, the gaps and the unstored paths of a set from the parts of one `Keeper`."""
 
     def __init__(
-        self, protected: ProtectedSet, primary: Primary, condition: Condition, observer: Observer, backlog: Backlog
+        self,
+        protected: ProtectedSet,
+        primary: ObservedPrimary,
+        condition: SetObservations,
+        observer: Observer,
+        backlog: ChangeBacklog,
     ) -> None:
         self._set = protected
         self._primary = primary
@@ -42,9 +47,9 @@ class Reporter:
 
     def status(
         self,
-        recorder: Recorder | None,
+        recorder: JournalRecorder | None,
         absence: Absence | None,
-        from_backlog: Sequence[Change],
+        from_backlog: Sequence[PathChange],
         *,
         starting: bool,
         first_copy: bool,
@@ -81,13 +86,13 @@ class Reporter:
             restore=absence.awaited.left if absence else None,
         )
 
-    def observed(self, absence: Absence | None) -> Observed:
+    def observed(self, absence: Absence | None) -> ObservedSet:
         """Collect the facts from which `GapBook` derives the gaps: absent volumes, open files, links and so on."""
         source, busy = self._set.source, self._condition.busy
-        return Observed(
+        return ObservedSet(
             *(absence.state if absence else ((), ())),
             mass_change=self._condition.mass_change,
-            links=source.links.found.copy() if isinstance(source, Folder) else {},
+            links=source.links.found.copy() if isinstance(source, FolderSource) else {},
             still_open=self._observer.still_open(),
             deferred=frozenset(busy.deferred),
             awaited_busy=frozenset(busy.awaited),
@@ -95,7 +100,7 @@ class Reporter:
             more_watches=self._observer.usage.remedy if self._observer.is_partly_scanned else "",
         )
 
-    def unstored(self, taken: Sequence[Change]) -> tuple[Unstored, ...]:
+    def unstored(self, taken: Sequence[PathChange]) -> tuple[Unstored, ...]:
         """List the first paths whose current state the stores lack, so that a recovery can name them.
 
         ``taken`` has the changes that were taken from the backlog, and that no entry has yet.
@@ -107,10 +112,10 @@ class Reporter:
             unreadable={path: reason for path, (_, reason) in islice(self._condition.unreadable.items(), MAX_NAMED)},
             waiting={*waiting, *(each.path for each in taken[:MAX_NAMED] if each.size >= 0)},
             still_open=self._observer.still_open(),
-            left_out=dict(source.left_out) if isinstance(source, Folder) else {},
+            left_out=dict(source.left_out) if isinstance(source, FolderSource) else {},
         )
 
-    def _stalled(self, recorder: Recorder | None) -> Iterable[FilesProblem]:
+    def _stalled(self, recorder: JournalRecorder | None) -> Iterable[FilesProblem]:
         """Yield a problem if an entry has waited for two stores for more than `_STALLED_S`, and no bytes arrive."""
         since = recorder.unsettled_since if recorder else None
         is_late = since is not None and self._clock.monotonic() - since > _STALLED_S

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.kernel.features import Feature
 from threefold.kernel.report import log_event
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import Observer, ProtectedSet
 
@@ -30,7 +30,7 @@ async def may_store_attributes(protected: ProtectedSet, *, warn: bool = False) -
 async def look_for_containers(protected: ProtectedSet) -> bool:
     """Check whether the set is a container's volume, and return whether that was found only now."""
     source = protected.source
-    return isinstance(source, Folder) and await asyncio.to_thread(source.look_for_containers)
+    return isinstance(source, FolderSource) and await asyncio.to_thread(source.look_for_containers)
 
 
 async def review_regularly(protected: ProtectedSet, stored: StoredFiles, observer: Observer) -> None:

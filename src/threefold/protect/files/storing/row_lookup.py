@@ -22,7 +22,7 @@ from threefold.protect.files.rows import findings as row_findings
 from threefold.protect.files.rows.findings import RowSource
 from threefold.protect.files.rows.queries import databases_of, on_primary, read_paths
 from threefold.protect.files.rows.references import Connection
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus
@@ -40,7 +40,7 @@ _UNFINISHED: Final = ThreefoldError(
 )
 
 
-class Pace(NamedTuple):
+class LookupPauses(NamedTuple):
     """The pauses of a row lookup, in seconds.
 
     They precede the first lookup (``first_s``) and the second look at missing files (``second_look_s``), and follow a
@@ -70,13 +70,17 @@ class RowLookup:
     """
 
     def __init__(
-        self, protected: ProtectedSet, rows: RowSource, ready: Callable[[], Ready | None], pace: Pace | None = None
+        self,
+        protected: ProtectedSet,
+        rows: RowSource,
+        ready: Callable[[], Ready | None],
+        pace: LookupPauses | None = None,
     ) -> None:
         """Prepare to check the files that ``rows`` refer to, without a query yet. ``pace`` sets the intervals."""
         self._set = protected
         self._rows = rows
         self._ready = ready
-        self._pace = pace or Pace()
+        self._pace = pace or LookupPauses()
         self._clock = protected.stores.clock
         self._homes = [os.fsencode(each) for each in (protected.location, rows.path) if each.startswith("/")]
         self._missing = 0  # the files that the last successful lookup did not find
@@ -136,7 +140,7 @@ class RowLookup:
         """Return the number of files that the stores lack in two runs of the query, with a pause between them."""
         with closing(_Paths()) as paths:
             if missing := await self._count_missing(paths, paths.add):
-                scan_s = 0.0 if isinstance(self._set.source, Folder) else (await self._until_ready()).scan_seconds
+                scan_s = 0.0 if isinstance(self._set.source, FolderSource) else (await self._until_ready()).scan_seconds
                 await self._clock.sleep(self._pace.second_look_s + scan_s)
                 missing = await self._count_missing(paths, paths.confirm)
         return missing
@@ -189,7 +193,7 @@ class RowLookup:
             if version is not None:
                 is_there = version.kind is Kind.FILE
             else:  # what the folder has is pending, or has a problem of its own
-                is_there = bool(inside) and isinstance(source, Folder) and _will_store(source, inside)
+                is_there = bool(inside) and isinstance(source, FolderSource) and _will_store(source, inside)
             if not is_there:
                 absent.append(path)
         return absent
@@ -279,6 +283,6 @@ def _split(path: bytes) -> list[bytes]:
     return [name for name in path.split(b"/") if name not in {b"", b"."}]
 
 
-def _will_store(folder: Folder, path: bytes) -> bool:
+def _will_store(folder: FolderSource, path: bytes) -> bool:
     """Return whether the agent is going to store a path, because the folder has it and it is not excluded."""
     return not folder.excluded(path) and folder.has(path)

@@ -19,7 +19,7 @@ from typing import Final
 from inotify_simple import INotify, flags
 
 from threefold.protect.files.sources.changes import is_within
-from threefold.protect.files.sources.folder import Folder, is_below
+from threefold.protect.files.sources.folder import FolderSource, is_below
 
 # With MASK_ADD, a path that has just become a watched folder keeps the events of a folder.
 _MASK: Final = flags.MODIFY | flags.CLOSE_WRITE | flags.DONT_FOLLOW | flags.MASK_ADD
@@ -109,7 +109,7 @@ class FolderWatches:
     is in ``blind``, or is below one that is. That set is shared with the watches of files.
     """
 
-    def __init__(self, inotify: INotify, mask: int, folder: Folder, files: FileWatches) -> None:
+    def __init__(self, inotify: INotify, mask: int, folder: FolderSource, files: FileWatches) -> None:
         """Start with no folder watched. ``mask`` has the inotify events that each watch asks for."""
         self.paths: dict[int, bytes] = {}
         self.blind = files.blind

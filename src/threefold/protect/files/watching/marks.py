@@ -54,7 +54,7 @@ _MAX_CACHED: Final = 10_000
 _SCHEMA: Final = "CREATE TABLE folders (device, handle BLOB, path BLOB, PRIMARY KEY (device, handle)) WITHOUT ROWID;"
 
 
-class Event(NamedTuple):
+class FanotifyEvent(NamedTuple):
     """One event of fanotify: something has happened to the entry ``name`` of the folder with the handle ``folder``.
 
     ``mask`` has the bits of inotify. ``name`` is b"." for the folder itself. ``folder`` is b"" after events were lost.
@@ -88,7 +88,7 @@ class Group:
         """Subscribe the queue to the events of the whole file system that has this folder."""
         _call("fanotify_mark", self._descriptor, _MARK, ctypes.c_uint64(self._mask), _AT_FDCWD, folder)
 
-    def read(self) -> Iterator[Event]:
+    def read(self) -> Iterator[FanotifyEvent]:
         """Empty the queue, and return its events, or a single overflow if they are so many that a scan is faster.
 
         The events are decoded afterwards, so that a busy file system cannot prolong the reading.
@@ -100,27 +100,27 @@ class Group:
                 if len(parts) >= _MAX_READS:
                     parts, is_cut = [], True
             parts.append(data)
-        return iter([Event(_OVERFLOW, b"", b"")]) if is_cut else _decoded(b"".join(parts))
+        return iter([FanotifyEvent(_OVERFLOW, b"", b"")]) if is_cut else _decoded(b"".join(parts))
 
 
 def handle_of(path: bytes) -> bytes:
-    """Return the file handle that identifies a folder in its file system, as an `Event` has it."""
+    """Return the file handle that identifies a folder in its file system, as an `FanotifyEvent` has it."""
     handle = ctypes.create_string_buffer(_HANDLE_SIZE.pack(_MAX_HANDLE_BYTES), _HANDLE_SIZE.size + _MAX_HANDLE_BYTES)
     _call("name_to_handle_at", _AT_FDCWD, path, handle, ctypes.byref(ctypes.c_int()), 0)
     return handle.raw[: _HANDLE_SIZE.size + _HANDLE_SIZE.unpack_from(handle)[0]]
 
 
-def _decoded(data: bytes) -> Iterator[Event]:
+def _decoded(data: bytes) -> Iterator[FanotifyEvent]:
     """Decode the bytes that were read from a fanotify queue into events. One without a handle becomes an overflow."""
     at = 0
     while at < len(data):
         size, metadata_size, mask = _METADATA.unpack_from(data, at)
         if size == metadata_size:  # an overflow, or the kernel could not encode the handle
-            yield Event(_OVERFLOW, b"", b"")
+            yield FanotifyEvent(_OVERFLOW, b"", b"")
         else:
             start = at + metadata_size + _HANDLE_AT
             end = start + _HANDLE_SIZE.size + _HANDLE_SIZE.unpack_from(data, start)[0]
-            yield Event(mask, data[start:end], data[end : at + size].partition(b"\0")[0])
+            yield FanotifyEvent(mask, data[start:end], data[end : at + size].partition(b"\0")[0])
         at += size
 
 
@@ -149,7 +149,7 @@ class _Queues(NamedTuple):
     writes: Group
 
 
-class Marks:
+class FanotifyMarks:
     """Watches the folders of one set through fanotify. Not thread-safe.
 
     ``poller`` becomes readable when a file is closed, created, moved or deleted.
@@ -245,7 +245,7 @@ class Marks:
             self._poller.register(queues.changes, select.EPOLLIN)
             self._closing.push(opened.pop_all())
 
-    def _in_the_set(self, device: int, events: Iterator[Event]) -> Iterator[tuple[bytes, int]]:
+    def _in_the_set(self, device: int, events: Iterator[FanotifyEvent]) -> Iterator[tuple[bytes, int]]:
         """Yield the path and the bits of each event that concerns the set, and forget the folders that were deleted."""
         for mask, handle, name in events:
             if (folder := self._path((device, handle)) if handle else b"") is None:

@@ -20,11 +20,11 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.features import FeatureGate, allow_all
 from threefold.kernel.report import log_event
-from threefold.protect.files.reporting.condition import Condition
+from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.rows.findings import RowSource
 from threefold.protect.files.sources.changes import Noticed, Stamp, is_within
-from threefold.protect.files.sources.folder import Folder
-from threefold.protect.files.sources.source import Source
+from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.source import FileSource
 from threefold.protect.files.watching.watch import Happened, Usage, Watch
 from threefold.storage.files.choice import Forks, RecoveryRecord
 from threefold.storage.files.set_stores import SetStores
@@ -53,7 +53,7 @@ class ProtectedSet:
     """
 
     stores: SetStores
-    source: Source
+    source: FileSource
     location: str
     waits: bool = True
     scan_s: float = 10.0
@@ -70,7 +70,7 @@ class ProtectedSet:
 
 
 @dataclass(slots=True)
-class Primary:
+class ObservedPrimary:
     """What the agent knows of the primary: its history, its WAL position and its clock.
 
     ``part``, ``timeline`` and ``forks`` identify the history. ``position`` is the end of the WAL that has arrived.
@@ -113,7 +113,7 @@ class Observer:
     so commits do not wait for their scan. ``usage`` describes the watches for the status.
     """
 
-    def __init__(self, protected: ProtectedSet, primary: Primary, condition: Condition) -> None:
+    def __init__(self, protected: ProtectedSet, primary: ObservedPrimary, condition: SetObservations) -> None:
         """Start at the primary's current WAL position with no changes noticed. No folder is watched yet."""
         self.noticed = Noticed()
         self.position = primary.position
@@ -155,7 +155,7 @@ class Observer:
         ctime that they have stored. ``on_event`` is called when the kernel has events, and has to call `collect`.
         Raises ThreefoldError if the set cannot be watched.
         """
-        if self._set.waits and isinstance(self._set.source, Folder):
+        if self._set.waits and isinstance(self._set.source, FolderSource):
             self._watch = Watch(self._set.source)
             asyncio.get_running_loop().add_reader(self._watch.fileno(), on_event)
         self._scanned_to = _Point(*complete_to[:2])

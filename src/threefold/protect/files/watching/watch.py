@@ -23,10 +23,10 @@ from weakref import WeakSet
 from inotify_simple import INotify, flags
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.mounts import MountWatch
 from threefold.protect.files.watching.folder_watches import FileWatches, FolderWatches
-from threefold.protect.files.watching.marks import Marks
+from threefold.protect.files.watching.marks import FanotifyMarks
 from threefold.protect.files.watching.watch_limit import WatchLimit, watch_limit
 
 _CLOSED: Final = int(flags.CLOSE_WRITE | flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)
@@ -77,7 +77,7 @@ class Watch:
     The constructor raises ThreefoldError if the user has no inotify instance left.
     """
 
-    def __init__(self, folder: Folder) -> None:
+    def __init__(self, folder: FolderSource) -> None:
         """Open an inotify instance, and hook into ``folder`` so that what it lists or reads is watched first."""
         try:
             self._inotify = INotify(nonblocking=True)
@@ -94,7 +94,7 @@ class Watch:
         self._poller.register(self._inotify.fileno(), select.EPOLLIN)
         self._files = FileWatches(self._inotify)
         self._folders = FolderWatches(self._inotify, _MASK, folder, self._files)
-        self._marks: Marks | None = None  # None while inotify suffices
+        self._marks: FanotifyMarks | None = None  # None while inotify suffices
         self._limit = watch_limit()
         self._found: list[tuple[bytes, Happened]] = []  # taken from the queue, and not yet returned
         self._additions = 0
@@ -240,7 +240,7 @@ class Watch:
         with self._lock:
             if self._marks is not None or self._inotify.closed:
                 return
-            self._marks = Marks(self._poller)
+            self._marks = FanotifyMarks(self._poller)
             watched = list(self._folders.paths.items())
         for watch, path in watched:
             with self._lock:

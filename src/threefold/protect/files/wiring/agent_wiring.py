@@ -20,8 +20,8 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.files.restoring.hold import check_hold, hold_file
-from threefold.protect.files.sources.bucket import Bucket
-from threefold.protect.files.sources.folder import Folder
+from threefold.protect.files.sources.bucket import BucketSource
+from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.storing.agent import Agent, Where
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import row_source
@@ -117,17 +117,17 @@ def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, s
     exclude = all_excluded(settings, each, root)
     keys = KnownStoreKeys(settings, SystemClock())
     others = [path for name, path in roots.items() if name != each.name]
-    folder = Folder(
+    folder = FolderSource(
         root, exclude, withheld=secret, store_keys=keys, owners=each.owners, follow=each.follow, others=others
     )
     return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate, accept)
 
 
-def open_bucket(settings: Settings, files: FileSet) -> Bucket:
+def open_bucket(settings: Settings, files: FileSet) -> BucketSource:
     """Does not connect. Raises BadInput."""
     config = _read_config(settings, files)
     try:
-        bucket = Bucket(config, files.exclude, partial(_read_config, settings, files))
+        bucket = BucketSource(config, files.exclude, partial(_read_config, settings, files))
     except BadInput as error:
         raise BadInput(f"invalid bucket in [[files]]: {error.message}", hint=error.hint) from None
     for store in store_configs(settings):
