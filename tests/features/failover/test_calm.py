@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from tests.support.failover.samples import leader_status
+from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import CALM_AFTER_S, Calm
 from threefold.features.failover.detection.monitor_report import (
     LeaderObservation,
@@ -19,7 +20,7 @@ from threefold.features.failover.detection.monitor_report import (
     encode,
     key_of,
 )
-from threefold.features.failover.detection.site_detector import FailoverTimeouts, SiteDetector
+from threefold.features.failover.detection.site_detector import SiteDetector
 from threefold.kernel.crypto.keys import Keyring
 
 _OK, _SILENT, _REFUSED = ProbeResult.OK, ProbeResult.SILENT, ProbeResult.REFUSED

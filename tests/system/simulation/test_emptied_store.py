@@ -12,7 +12,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import ManualClock
 from tests.support.storage.stored_data import KEYRING, EpochWriter, create_stored_data, keys_of
-from threefold.features.failover.switching import switch as switch_fence
+from threefold.features.failover.switching import switch
 from threefold.kernel.errors import Unavailable
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.leader_change import fence
@@ -62,7 +62,7 @@ async def _lost_bytes(system, seed: int) -> int:
         faults.store(name, store.objects)
     for _ in range(REQUESTS):
         try:
-            fenced = await switch_fence.set_fence(faults.stores, KEYRING, clock, _no_surplus, EntryCache())
+            fenced = await switch.set_fence(faults.stores, KEYRING, clock, _no_surplus, EntryCache())
         except Unavailable:
             continue
         faults.silences = dict.fromkeys(faults.stores, range(0))
@@ -87,7 +87,7 @@ async def test_no_confirmed_byte_is_lost(system) -> None:
 
 
 async def test_a_take_over_without_the_check_is_detected(system, monkeypatch) -> None:
-    monkeypatch.setattr(switch_fence, "checked_fence", lambda driver, scope, *_: driver.run(fence(scope)))
+    monkeypatch.setattr(switch, "checked_fence", lambda driver, scope, *_: driver.run(fence(scope)))
     for seed in SEEDS:
         if await _lost_bytes(system, seed):
             return

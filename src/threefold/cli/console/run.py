@@ -21,7 +21,7 @@ from typing import Final
 from threefold.cli.console.options import ConsoleOptions
 from threefold.cli.shared.common import ask_passphrase, execute
 from threefold.cli.shared.find_settings import all_systems
-from threefold.features.console import access_links as console_folder
+from threefold.features.console import access_links
 from threefold.features.console.access_links import ConsoleRole, Links
 from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.jobs.launcher import Jobs
@@ -117,7 +117,7 @@ def console(given: ConsoleOptions) -> None:
         execute(_serve_again(given, kept), given.output, logs=True, ready=False)
         return
     setup = _setup(given)
-    console_folder.create_folder(setup.folder)
+    access_links.create_folder(setup.folder)
     if given.link or given.replace_link:
         _print_links(given, setup)
     else:
@@ -137,8 +137,8 @@ def _setup(given: ConsoleOptions) -> _Setup:
 def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
     if given.replace_link:
         Links(setup.folder).replace(ConsoleRole(given.replace_link))
-    runs = is_locked(setup.folder / console_folder.LOCK)
-    url = (runs and console_folder.last_url(setup.folder)) or setup.section.url(given.listen)
+    runs = is_locked(setup.folder / access_links.LOCK)
+    url = (runs and access_links.last_url(setup.folder)) or setup.section.url(given.listen)
     links = _links(setup.folder, url)
     stopped = [] if runs else ["The console is not running. To start it, repeat the command without this option."]
     given.output.result({**links, "running": runs}, *_link_lines(links), *stopped)
@@ -151,7 +151,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
     address, certificate = given.listen or section.listen, certificate_of(section, setup.settings_folder)
     any_port = given.listen is None and "listen" not in section.model_fields_set and section.public_url is None
     raise_open_file_limit()
-    with console_folder.locked(setup.folder) as lock, listener_of(section, address, or_free_port=any_port) as listener:
+    with access_links.locked(setup.folder) as lock, listener_of(section, address, or_free_port=any_port) as listener:
         if not is_loopback(address) and section.public_url is None:
             hint = "set [console] public_url, such as https://dr.example.com:8085"
             raise BadInput(f"cannot listen on {address} without the console's host name", hint=hint)
@@ -167,7 +167,7 @@ async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
 
             add_plan(running, given)
         address = web_server.url_of(listener).removeprefix("http://")
-        console_folder.note_url(setup.folder, section.url(address))
+        access_links.note_url(setup.folder, section.url(address))
         announce = partial(_announce, given, address, _links(setup.folder, section.url(address)))
         await serve(running, listener, section.public_url, certificate, announce)
 

@@ -17,7 +17,6 @@ from typing import Any, Final
 
 from threefold.features.failover.agent_deps import AgentDeps, JournalView, OnceLog
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
-from threefold.features.failover.detection.diagnosis import DiagnosisKind as VerdictKind
 from threefold.features.failover.detection.monitor import SiteDiagnoser
 from threefold.features.failover.failover_policy import (
     CLUSTER_GRACE_S,
@@ -49,7 +48,7 @@ _READ_WAIT_S: Final = 3.0
 _ASK_INTERVAL_S: Final = 2.0
 
 _EVALUATION_INTERVAL_S: Final = 0.2
-_FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.SITE_FAILURE, VerdictKind.SLOW})
+_FAILURES: Final = frozenset({DiagnosisKind.SERVICE_DISRUPTION, DiagnosisKind.SITE_FAILURE, DiagnosisKind.SLOW})
 
 
 def failure_times(known: dict[str, Any], verdict: Diagnosis, now: datetime) -> dict[str, Any]:
@@ -205,7 +204,7 @@ class SiteEvaluator:
 
         A new request to the operator is logged as an error. ``hold`` and ``cluster`` are passed on to `advise`.
         """
-        verdict = self.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
+        verdict = self.verdict or Diagnosis(DiagnosisKind.UNKNOWN, "no other site is active", (), 0.0)
         self._failure = failure_times(self._failure, verdict, self._deps.clock.now())
         before = self.advice
         self.advice = advise(
@@ -238,8 +237,8 @@ class SiteEvaluator:
             return  # the journal has not been read yet
         base = state_after(self._journal.switches.all) if self._journal.switches is not None else self.state
         if base in {SystemState.PROTECTED, SystemState.ABANDONED}:
-            ill = verdict.kind not in {VerdictKind.HEALTHY, VerdictKind.UNKNOWN, VerdictKind.STORE_FAILURE}
-            blind = self._journal.switches is None or verdict.kind is VerdictKind.CUT_OFF
+            ill = verdict.kind not in {DiagnosisKind.HEALTHY, DiagnosisKind.UNKNOWN, DiagnosisKind.STORE_FAILURE}
+            blind = self._journal.switches is None or verdict.kind is DiagnosisKind.CUT_OFF
             event = SystemEvent.LOST_STORES if blind else SystemEvent.DOUBTED if ill else SystemEvent.CLEARED
             base = next_state(base, event) if is_allowed(base, event) else base
         if base is not self.state:

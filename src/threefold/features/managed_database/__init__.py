@@ -11,11 +11,10 @@ Read in this order:
    source continues where the copy has stopped. rows/bridge.py applies the transactions at which the worker fails.
 3. copy_maintenance.py follows the source's schema with schema/sync.py, keeps the publication complete (publication.py),
    and has rows/table_check.py compare and load the pending tables.
-4. relay.py and relay.py pass the changes to the worker, and its confirmations back to the source.
+4. relay.py passes the changes to the worker, and its confirmations back to the source.
 5. copy_facts.py measures the copy, assessment.py judges it, and source_follower.py repeats both for the metrics.
 
 All of them use the sessions of source_session.py, the names of config.py, the tables as table_catalog.py reads them,
-and the records that copy_state.py keeps in the copy. The other commands are in source_preflight.py and
-source_preflight.py (`check`), copy_promotion.py with sequence_values.py (`promote`), and operations.py (`compare`,
-`remove`).
+and the records that copy_state.py keeps in the copy. The other commands are in source_preflight.py (`check`),
+copy_promotion.py with sequence_values.py (`promote`), and operations.py (`compare`, `remove`).
 """

@@ -4,7 +4,7 @@ It changes no setting.
 
 The replica runs, so its WAL receiver may write the same files as `Segments`. Only bytes of the log are written, to the
 files of their timeline. The receiver has the same bytes for these positions, so the order of the writes does not
-matter. Unlike features/standby/log_feeder.py, this module never zeroes the rest of a file and never replaces one:
+matter. Unlike standby/log_feeder.py, this module never zeroes the rest of a file and never replaces one:
 either could remove WAL that the receiver has flushed. A new file gets its name when it has its full size. So the
 replica is intact wherever the process is killed.
 """

@@ -9,11 +9,10 @@ their values from a temporary server, the past copy, into files (images.py). wri
 transaction in the live database, in which write/apply_rule.py applies the rule.
 
 These modules serve all steps. undo_session.py connects to the live database and to the past copy, if necessary with a
-login that a person supplies (undo_session.py). live_view.py asks the live server, and catalog_reader.py reads its
-tables into the descriptions of tables.py, which tables.py sorts by foreign keys. application_rules.py lets an
-application add its own rules. names.py, typed_keys.py and names.py read what a user has typed. records_results.py
-defines the requests and reports, undo_words.py and undo_words.py put them into words, and audit_trail.py tells which
-transactions were taken back.
+login that a person supplies. live_view.py asks the live server, and catalog_reader.py reads its tables into the
+descriptions of tables.py. application_rules.py lets an application add its own rules. names.py and typed_keys.py read
+what a user has typed. records_results.py defines the requests and reports, undo_words.py puts them into words, and
+audit_trail.py records each write, and tells which transactions were taken back.
 
 `web` serves the same questions as pages and as an API. `alerts` watches the log for mass changes, and `losses` counts
 the commits that a new primary lacks.

@@ -99,12 +99,12 @@ def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionSta
 
 async def _count(primary: PrimaryAddress, seen: StandingSeen, parts: Components) -> LossCount | None:
     """Count the commits that only this replaced primary has, or return None if that fails."""
-    from threefold.features.undo.losses import count as on_primary  # noqa: PLC0415 - only on a replaced site
+    from threefold.features.undo.losses import count  # noqa: PLC0415 - only on a replaced site
 
     if by := seen.standing and seen.standing.by:
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_COUNT_TIMEOUT_S):
                 if seen.obstacle is not None:
-                    return await on_primary.count_after_succession(primary, by, parts.clock)
-                return await on_primary.count_unstored(primary, by, parts.stores, parts.keyring, parts.clock)
+                    return await count.count_after_succession(primary, by, parts.clock)
+                return await count.count_unstored(primary, by, parts.stores, parts.keyring, parts.clock)
     return None

@@ -1,1 +1,1 @@
-"""What an operator can start. Each module has `ACTIONS`, which all_actions.py lists."""
+"""What an operator can start. action.py is the interface, and all_actions.py lists the other modules' `ACTIONS`."""

@@ -1,1 +1,1 @@
-"""The pages. Each module has `ROUTES`, which console_app.py lists."""
+"""The pages. Each module whose name ends in ``_page`` has `ROUTES`, which console_app.py lists."""

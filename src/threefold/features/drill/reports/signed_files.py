@@ -4,7 +4,7 @@
     SHA256SUMS                              their hashes, as sha256sum writes them; its own hash is the report's hash
     SHA256SUMS.sig                          the Ed25519 signature of SHA256SUMS, 64 bytes
 
-The signature of SHA256SUMS cannot pass for an endorsement (signed_files.py), because SHA256SUMS is never a PEM text.
+The signature of SHA256SUMS cannot pass for an endorsement (below), because SHA256SUMS is never a PEM text.
 
 Each master key gives one signing key for each system, so there is no further secret to keep. The keyring keeps all
 master keys, so all public keys stay known. After a change of the master key, the previous signing key *endorses* the

@@ -109,7 +109,7 @@ class Monitor:
     """Probes the sites and the stores while its context is open: ``async with Monitor(...) as watch``.
 
     With ``publishes``, it writes its report into the stores every ``period_s``. With ``reads_reports``, it reads the
-    reports of other monitors, which a `SiteDiagnoser` needs. Without ``gate``, the monitor is never calm (monitor.py).
+    reports of other monitors, which a `SiteDiagnoser` needs. Without ``gate``, the monitor is never calm.
     """
 
     def __init__(  # noqa: PLR0913 - options with defaults, given by name

@@ -6,7 +6,7 @@ stores and stops the old leader from acknowledging.
 
 Two conditions of the local process must not look like silence of the primary. The clock excludes both:
 
-- *Suspension*: only awake time counts (site_detector.py).
+- *Suspension*: only awake time counts (`AwakeClock`).
 - *Isolation*: while fewer than two stores answer this process, the clock for everything but the stores stops. Otherwise
   the primary would look silent for the whole outage in the moment after the local network returns, when the stores
   answer and the primary's first reply is still on its way.
@@ -40,8 +40,6 @@ from threefold.features.failover.detection.site_observation import ANSWERS, Moni
 from threefold.storage.quorum.constants import QUORUM
 
 MAX_AWAKE_STEP_S: Final = 0.5
-
-__all__ = ["FailoverTimeouts", "SiteDetector"]
 
 PROBE_PERIOD_S: Final = 0.5
 STORE_PERIOD_S: Final = 1.0

@@ -2,13 +2,13 @@
 
 Read switch_steps.py first. It defines the steps of a switch, and which site they make active. step_consensus.py decides
 each step on two of three stores, and switch_journal.py runs that procedure against the stores. switch.py carries a
-switch out, and explains why two sites never confirm commits together. It fixes the end of the log with switch.py,
-controls PostgreSQL through standby_manager.py, and names the one folder that may be promoted with copy_id.py.
+switch out, and explains why two sites never confirm commits together. It fixes the end of the log, controls PostgreSQL
+through standby_manager.py, and names the one folder that may be promoted with copy_id.py.
 
 The application's files take part too. standby/files_copy.py and files/restoring/sweep.py maintain their copies, and
-site_files.py completes these before the promotion. files_agents.py then runs the site's files agents, site_files.py
-decides which of them commits wait for, and files_site_rule.py keeps an agent with outdated files idle.
+site_files.py completes these before the promotion. files_agents.py then runs the site's files agents, and
+files_site_rule.py keeps an agent with outdated files idle.
 
-For the operator, switch_request.py checks a requested switch, switch_request.py estimates its duration, and
-switch_words.py describes its progress. stale_switch.py abandons an automatic switch whose agent has died.
+For the operator, switch_request.py checks a requested switch and estimates its duration, and switch_words.py describes
+its progress. stale_switch.py abandons an automatic switch whose agent has died.
 """

@@ -118,7 +118,7 @@ async def set_fence(
 
 
 class StandbyCopy(Protocol):
-    """The methods of the standby (features/standby/standby_promotion.py) that a switch needs."""
+    """The methods of the standby (standby/standby_promotion.py) that a switch needs."""
 
     @property
     def differences(self) -> list[str]:

@@ -84,7 +84,7 @@ class RecordsJob:
     ended: float | None = None  # monotonic
     seconds: float = 0.0  # of its work, without the wait for earlier jobs
     apply_job: str | None = None  # the job that applies this preview
-    role: str | None = None  # of a typed login; records_jobs.py has its password
+    role: str | None = None  # of a typed login; `HeldLogins` has its password
     change: LoggedChange | None = None  # from the job that asked for this login
 
     def as_json(self) -> Json:

@@ -5,7 +5,7 @@ There, the old value of a reference may now be the key of another row. Three rul
 - A reference gets its old value only while its old parent is the row with that key.
 - A reference that the transaction gave to another parent has changed, also if its value is the same. ON UPDATE CASCADE
   takes it along with that parent, so it is written afterwards.
-- Without a cascade, a key changes only together with all rows that reference it (screening.py, moved_keys.py).
+- Without a cascade, a key changes only together with all rows that reference it (screening.py, `write_linked`).
 
 `write_linked` sets back a key and the references to it in one statement, because neither can then change alone.
 """
