@@ -19,7 +19,7 @@ from threefold.settings.home import Home
 from threefold.storage.kinds import KINDS
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.storage.stores.read_turns import READS_AT_ONCE
-from threefold.upkeep.prune.listing import union
+from threefold.upkeep.prune.merged_listing import union
 
 _PREFIXES: Final = [kind.prefix for kind in KINDS if kind.forms]
 _PERMANENT: Final = ("epochs", "log seals", "files/claims", "files/runs")  # invariant 4, and files/compaction.py

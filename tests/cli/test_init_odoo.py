@@ -13,7 +13,7 @@ from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.health.requirements.files import check_queries
 from threefold.protect.applications.known_applications import Application, presets
-from threefold.protect.files.rows.findings import RowSource
+from threefold.protect.files.rows.row_findings import RowSource
 from threefold.protect.files.wiring.files_rows import references_by_database
 from threefold.settings.sections.sections import load
 

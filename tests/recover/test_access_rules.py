@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.sites.recovery import RecordedProgress
-from threefold.protect.snapshot.server_record import completed
+from threefold.protect.snapshot.server_configuration import completed
 from threefold.recover.postgresql_conf import own_rules
 from threefold.recover.server_settings.access_files import update_access_rules, write_access_rules
 from threefold.storage.vault.server_record import HBA, HbaRule, ServerRecord, Setting

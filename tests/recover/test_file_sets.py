@@ -39,7 +39,7 @@ DOCS: dict[bytes, Content] = {b"": FOLDER, b"a": b"first", b"b": b"second"}
 @pytest.fixture
 async def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
     """The database is recovered into ``data``. The sets were the folder ``live`` and the file ``live/etc/key``."""
-    monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.protect.files.restoring.files_restore.sync_file_system", lambda _: None)
     (tmp_path / "data").mkdir()
     pending = {"target": "latest", "moment": moment_json(Moment(0, 1))}
     marker = {"finished": True, "finished_at": "2200-01-01T00:00:00Z", "files": pending}

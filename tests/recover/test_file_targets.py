@@ -19,9 +19,8 @@ from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
 from threefold.cli.recover.files import FilesOutcome, _with_settings
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.progress import NoProgress
-from threefold.protect.files.restoring import disk as restore_disk
-from threefold.protect.files.restoring import room as restore_room
-from threefold.protect.files.restoring import sweep
+from threefold.protect.files.restoring import restore_room, sweep
+from threefold.protect.files.restoring import target_disk as restore_disk
 from threefold.protect.files.restoring.hold import RestoreHold, check_hold, restored_to, write_hold
 from threefold.recover.files import set_restore
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet
@@ -37,7 +36,7 @@ Mount = Callable[..., None]
 @pytest.fixture
 def mount(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Mount]:
     """Mounts at a place with the given options. The database is recovered into ``data``."""
-    monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.protect.files.restoring.files_restore.sync_file_system", lambda _: None)
     monkeypatch.setattr(set_restore, "ends_with_container", lambda _: False)
     pending = {"target": "latest", "moment": moment_json(Moment(0, 1))}
     marker = {"finished": True, "finished_at": "2200-01-01T00:00:00Z", "files": pending}

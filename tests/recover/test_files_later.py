@@ -21,7 +21,7 @@ from threefold.protect.files.later import bringing as later_restore
 from threefold.protect.files.later import outline as later_outline
 from threefold.protect.files.later import placing as later_placing
 from threefold.protect.files.later.record import restore_left
-from threefold.protect.files.restoring import disk as restore_disk
+from threefold.protect.files.restoring import target_disk as restore_disk
 from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.recover.files import set_restore
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse, only_files_remain
@@ -96,7 +96,7 @@ class Recovery:
 
 @pytest.fixture
 async def recovery(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Recovery:
-    monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.protect.files.restoring.files_restore.sync_file_system", lambda _: None)
     monkeypatch.setattr(later_outline, "MAX_SMALL_FILES", 2)
     monkeypatch.setattr(later_restore, "_BATCH_FILES", (2, 2))
     docs = WrittenSet(source=str(tmp_path / "live"))

@@ -24,7 +24,7 @@ from threefold.health.requirements.queries import query_primary
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server, chown_tree
-from threefold.protect.snapshot.server_record import record_server
+from threefold.protect.snapshot.server_configuration import record_server
 from threefold.recover.eject.store_export import eject
 from threefold.recover.plan.targets import Latest
 from threefold.recover.recovery import recover

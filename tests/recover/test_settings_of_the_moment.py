@@ -26,7 +26,7 @@ from tests.support.sites.recovery import (
 )
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.leader.settings_recorder import SettingsRecorder
-from threefold.protect.snapshot.server_record import observe_configuration
+from threefold.protect.snapshot.server_configuration import observe_configuration
 from threefold.recover.plan.targets import Latest, RestorePoint, Time
 from threefold.recover.server_settings.access_files import write_access_rules
 from threefold.storage.quorum.documents import StoredDocuments

@@ -31,7 +31,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.protect.files.restoring.result import PathTally
+from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate

@@ -30,8 +30,8 @@ from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.primary_facts import STARTED_SQL
-from threefold.protect.production.judgement import judge_primary, read_postmaster
 from threefold.protect.production.life import start_of_primary
+from threefold.protect.production.primary_judgement import judge_primary, read_postmaster
 from threefold.protect.production.standing import ProductionRole
 from threefold.protect.reports.leader_beacon import find_leader
 from threefold.settings import master_keys

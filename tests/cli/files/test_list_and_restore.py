@@ -36,7 +36,7 @@ async def written(monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
 
     monkeypatch.setattr(KeyOptions, "settings", settings)
     monkeypatch.setattr(KeyOptions, "open", parts)
-    monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.protect.files.restoring.files_restore.sync_file_system", lambda _: None)
     monkeypatch.setattr("threefold.cli.files.run.keep_large_blocks", lambda: None)
     return written
 

@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from threefold.cli.recover.files import FilesOutcome
-from threefold.protect.files.restoring.result import Restored
+from threefold.protect.files.restoring.restore_result import Restored
 from threefold.recover.files.files_request import RecoveredSet
 
 

@@ -19,7 +19,7 @@ from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.prices import money
 from threefold.health.rules.protection import LeaderSeen
 from threefold.settings.sections.sections import Settings, load
-from threefold.upkeep.prune.listing import StoreListing
+from threefold.upkeep.prune.merged_listing import StoreListing
 from threefold.upkeep.scrub.inventory import StoreStatus
 from threefold.upkeep.scrub.scrub_record import ScrubRecord
 

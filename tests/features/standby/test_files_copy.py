@@ -19,10 +19,10 @@ from threefold.features.standby.files_copy import FilesCopy, FilesCopyState
 from threefold.features.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.progress import NoProgress
-from threefold.protect.files.restoring import room as restore_room
-from threefold.protect.files.restoring.restore import restore_files
+from threefold.protect.files.restoring import restore_room
+from threefold.protect.files.restoring.files_restore import restore_files
 from threefold.protect.files.restoring.writer import TargetWriter
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.sources.file_source import excluding
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
 

@@ -33,7 +33,7 @@ from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.protect.applications import left_out
 from threefold.protect.reports import line_report, lost_data, survival
 from threefold.protect.reports.check_results import is_within, updated
-from threefold.upkeep.lost_data.findings import integrity_findings
+from threefold.upkeep.lost_data.integrity_findings import integrity_findings
 
 # The code that makes each kind. Its source is read, so that a severity counts even if no test reaches its branch.
 MAKERS = {

@@ -21,7 +21,7 @@ from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.cluster_manager import Manager, PatroniVersion, Tool, recorded_manager
 from threefold.protect.primary.manager_advice import NAMES
 from threefold.protect.primary.primary_facts import Facts, NodeFacts
-from threefold.protect.snapshot.server_record import record_server
+from threefold.protect.snapshot.server_configuration import record_server
 
 OPERATOR_CONF = """
 cluster_name = 'db'

@@ -19,7 +19,7 @@ WORK = sorted({options.work.partition(":")[0] for verb in _VERBS for options in 
 # Modules that assemble something large, and the only commands that may import them at their start.
 USERS = {
     "threefold.features.failover.site_agent": {"failback.run", "failover.run", "standby.run"},
-    "threefold.protect.leader.run": {"protect.run"},
+    "threefold.protect.leader.draas_server": {"protect.run"},
     "threefold.recover.recovery": {"drill.run", "recover.run"},
     "threefold.features.undo.records_service": {"records.changes", "records.run", "records.serve"},
     "threefold.features.drill.drill_runner": {"drill.run"},

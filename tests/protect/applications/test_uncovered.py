@@ -10,7 +10,7 @@ from tests.support.applications.odoo_tables import add_module
 from threefold.protect.applications.database_pattern import excluded_in_each
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.applications.uncovered import find_uncovered
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.settings.sections.files import FileSet
 

@@ -8,8 +8,8 @@ import pytest
 from threefold.protect.files.restoring import small_files as restore_workers
 from threefold.protect.files.sources import plain_files
 from threefold.protect.files.sources.workers import Worker
-from threefold.protect.files.watching import watch
-from threefold.protect.files.watching.marks import Group, handle_of
+from threefold.protect.files.watching import event_watch
+from threefold.protect.files.watching.fanotify import Group, handle_of
 
 
 class Mounts:
@@ -43,7 +43,7 @@ def fanotify(monkeypatch, tmp_path):
         handle_of(os.fsencode(tmp_path))
     except OSError:
         pytest.skip("needs root, and a file system that fanotify can mark")
-    monkeypatch.setattr(watch, "_FANOTIFY_FROM", 0)
+    monkeypatch.setattr(event_watch, "_FANOTIFY_FROM", 0)
 
 
 @pytest.fixture

@@ -8,8 +8,8 @@ from datetime import timedelta
 import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing import absence
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing import absent_files
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
@@ -177,7 +177,7 @@ async def test_the_last_file_of_the_same_folder_can_be_deleted(stores, root):
 
 
 async def test_without_a_usable_identity_an_empty_folder_deletes_nothing(stores, volume, monkeypatch):
-    monkeypatch.setattr(absence, "identify", lambda _: "0:1:0")
+    monkeypatch.setattr(absent_files, "identify", lambda _: "0:1:0")
     async with after(lambda: shutil.rmtree(volume / "2026"), stores, volume, is_running=False) as running:
         assert "root-missing" in running.problems
     assert await stored_contents(stores) == FILES
@@ -194,14 +194,14 @@ async def test_an_unmounted_file_is_not_replaced_by_its_empty_mount_point(stores
 async def test_a_volume_that_goes_during_a_scan_deletes_nothing(stores, root, volume, mounts, monkeypatch):
     mounts.bind(volume, root)
     await store_folder(stores, root)
-    review = absence.Absence.review
+    review = absent_files.Absence.review
 
     def then_unmount(self, walk):
         review(self, walk)
         if mounts.places:
             mounts.remove(root)
 
-    monkeypatch.setattr(absence.Absence, "review", then_unmount)
+    monkeypatch.setattr(absent_files.Absence, "review", then_unmount)
     async with keeping(stores, root, waits=False, scan_s=0.01) as running:
         await running.until(lambda: "root-missing" in running.problems, "the next scan")
     assert await stored_contents(stores) == FILES

@@ -10,8 +10,8 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder
 from tests.support.waiting import HANG_S
 from threefold.kernel.errors import Fenced, Unavailable
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing.agent import Agent
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent, write_agent

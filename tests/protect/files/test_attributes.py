@@ -14,9 +14,9 @@ from tests.support.storage.attributes import ACCESS, DEFAULT, access_in, acl
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet
 from threefold.kernel.output.progress import NoProgress
-from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
-from threefold.protect.files.sources import folder, mounts
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.restoring.files_restore import Existing, Restored, restore_files
+from threefold.protect.files.sources import folder_source, mounts
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import parse_mounts
 from threefold.protect.files.storing import reviews
 from threefold.storage.files import attributes
@@ -92,7 +92,7 @@ async def test_an_upgrade_adds_attributes_and_reads_no_other_file(root: Path, mo
     stores = memory_set()
     monkeypatch.setattr("threefold.protect.files.watching.observer._DOUBT_NS", -(10**18))
     with monkeypatch.context() as released:
-        released.setattr(folder, "_ATTRIBUTES_READ", 0)
+        released.setattr(folder_source, "_ATTRIBUTES_READ", 0)
         released.setattr(os, "listxattr", lambda *_, **__: [])
         await store_folder(stores, root)
     before = _stored_bytes(stores)
@@ -206,7 +206,7 @@ async def test_a_volume_keeps_its_numbers_also_in_acls_and_a_difference_is_said(
 async def test_a_volume_stays_one_while_its_container_is_stopped(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     stores, flags = memory_set(), []
     for running, setting in ((False, None), (True, None), (False, None), (True, "name")):
-        monkeypatch.setattr(folder, "is_volume", lambda _, found=running: found)
+        monkeypatch.setattr(folder_source, "is_volume", lambda _, found=running: found)
         await store_folder(stores, root, source=FolderSource(root, owners=setting))
         async with open_catalogue(stores) as catalogue:
             flags.append(catalogue.versions(b"")[-1].flags & ~Flag.ATTRIBUTES_READ)

@@ -17,9 +17,9 @@ from tests.support.storage import store_servers
 from tests.support.storage.seaweedfs import seaweedfs
 from tests.support.storage.store_servers import Server
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.protect.files.sources import bucket as module
-from threefold.protect.files.sources.bucket import BucketSource
-from threefold.protect.files.sources.source import Stat
+from threefold.protect.files.sources import bucket_source as module
+from threefold.protect.files.sources.bucket_source import BucketSource
+from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.settings.sections.sections import load
 from threefold.storage.files.version import sort_key

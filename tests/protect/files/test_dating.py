@@ -9,7 +9,7 @@ from tests.support.storage.files import doubts, keeping, memory_set, stored_cont
 from tests.support.waiting import outlast
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.protect.files.restoring import browse
-from threefold.protect.files.sources.changes import Stamp
+from threefold.protect.files.sources.path_changes import Stamp
 from threefold.protect.files.storing.batch import time_of_change
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact

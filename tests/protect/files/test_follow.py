@@ -10,9 +10,9 @@ from threefold.features.standby.files_place import CopyPlace
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.report import discard_event
-from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.sources.folder import FolderSource, followed_folders
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.restoring.files_restore import restore_files
+from threefold.protect.files.sources.file_source import excluding
+from threefold.protect.files.sources.folder_source import FolderSource, followed_folders
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
 

@@ -10,10 +10,10 @@ import pytest
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
 from threefold.kernel.parsing.time_text import read_moment
-from threefold.protect.files.reporting import condition
-from threefold.protect.files.sources import folder
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.reporting import set_observations
+from threefold.protect.files.sources import folder_source
+from threefold.protect.files.sources.file_source import excluding
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.watching import observer
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.objects import SetNotice, add_notices
@@ -138,8 +138,8 @@ async def test_a_second_link_into_a_followed_target_leads_out_unless_a_recovery_
 
 async def test_a_target_that_does_not_answer_does_not_stop_commits(stores, root, tmp_path, monkeypatch):
     answers = threading.Event()
-    monkeypatch.setattr(folder, "_ANSWER_S", 0.01)
-    monkeypatch.setattr(folder, "_resolved", lambda _: answers.wait())
+    monkeypatch.setattr(folder_source, "_ANSWER_S", 0.01)
+    monkeypatch.setattr(folder_source, "_resolved", lambda _: answers.wait())
     async with keeping(stores, root) as running:
         (root / "archive").symlink_to(tmp_path / "disk")
         await running.commit()
@@ -192,8 +192,8 @@ async def test_a_file_that_stays_open_is_a_problem_until_it_is_closed(stores, ro
 @pytest.mark.parametrize("size", [300_000, 2**20 + 9])
 @pytest.mark.parametrize("how", ["replaced", "replaced and longer", "in place", "in place at its end"])
 async def test_each_commit_has_its_version_of_a_document_that_is_saved_often(stores, root, monkeypatch, how, size):
-    monkeypatch.setattr(condition, "_DEFERRED_READ_BYTES", 0)
-    monkeypatch.setattr(condition, "_DEFERRED_APPENDS", 2)
+    monkeypatch.setattr(set_observations, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(set_observations, "_DEFERRED_APPENDS", 2)
     document, content = root / "offer", os.urandom(size)
     written = root.parent / "draft" if how.startswith("replaced") else document
     async with keeping(stores, root) as running:
@@ -209,8 +209,8 @@ async def test_each_commit_has_its_version_of_a_document_that_is_saved_often(sto
 
 @pytest.mark.parametrize("size", [300_000, 2**20 - 10])
 async def test_commits_do_not_wait_for_a_large_log(stores, root, monkeypatch, size):
-    monkeypatch.setattr(condition, "_DEFERRED_APPENDS", 5)
-    monkeypatch.setattr(condition, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(set_observations, "_DEFERRED_APPENDS", 5)
+    monkeypatch.setattr(set_observations, "_DEFERRED_READ_BYTES", 0)
     monkeypatch.setattr(observer, "OPEN_S", 3600)
     log = root / "[app].log"
     log.write_bytes(os.urandom(size))
@@ -250,9 +250,9 @@ async def test_commits_do_not_wait_for_a_large_log(stores, root, monkeypatch, si
 
 @pytest.mark.parametrize(("case", "step"), [("a small log", 9), ("an upload in parts", 100_000), ("its own set", 9)])
 async def test_commits_keep_waiting_for_other_files_that_change_often(stores, root, monkeypatch, case, step):
-    monkeypatch.setattr(condition, "_DEFERRED_READ_BYTES", 0)
-    monkeypatch.setattr(condition, "_DEFERRED_APPENDS", 5)
-    monkeypatch.setattr(condition, "_NAMED_CHANGES", 6)
+    monkeypatch.setattr(set_observations, "_DEFERRED_READ_BYTES", 0)
+    monkeypatch.setattr(set_observations, "_DEFERRED_APPENDS", 5)
+    monkeypatch.setattr(set_observations, "_NAMED_CHANGES", 6)
     path = root / "file"
     path.write_bytes(b"" if case == "a small log" else LOG)
     async with keeping(stores, path if case == "its own set" else root) as running:

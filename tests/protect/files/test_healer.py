@@ -21,8 +21,8 @@ from threefold.storage.files.compaction import compact, needed, settled_manifest
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import ABSENT, Unknown, Unreadable
 from threefold.storage.vault.chunk_store import Vault
-from threefold.upkeep.lost_data.findings import integrity_findings
-from threefold.upkeep.lost_data.review import review
+from threefold.upkeep.lost_data.integrity_findings import integrity_findings
+from threefold.upkeep.lost_data.loss_review import review
 
 CONTENT = {"a": os.urandom(50_000), "folder/b": os.urandom(9000)}
 

@@ -15,10 +15,10 @@ from tests.support.storage.files import keeping, memory_set, store_folder, store
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import run_ready_tasks
 from threefold.kernel.errors import Fenced, ThreefoldError
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.file_source import excluding
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import remote_file_system
-from threefold.protect.files.sources.source import excluding
-from threefold.protect.files.storing import batch, intake, keeper, recorder
+from threefold.protect.files.storing import batch, change_intake, keeper, recorder
 from threefold.protect.files.watching import observer
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
@@ -255,7 +255,7 @@ async def test_without_watches_each_commit_waits_for_a_scan(stores, root, monkey
 
 
 async def test_commits_do_not_wait_for_a_large_file_which_is_named_as_pending(stores, root, monkeypatch):
-    monkeypatch.setattr(intake, "WAIT_FILE_BYTES", 1_000_000)
+    monkeypatch.setattr(change_intake, "WAIT_FILE_BYTES", 1_000_000)
     async with keeping(stores, root) as running:
         hold(stores, "packs")
         write_files(root, {"video": (video := os.urandom(3_000_000)), "small": b"s"})
@@ -272,8 +272,8 @@ async def test_commits_do_not_wait_for_a_large_file_which_is_named_as_pending(st
 
 
 async def test_a_bulk_copy_goes_to_the_backlog(stores, root, monkeypatch):
-    monkeypatch.setattr(intake, "WAIT_FILES", 5)
-    monkeypatch.setattr(intake, "_NEWEST", (2, 1000))
+    monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
+    monkeypatch.setattr(change_intake, "_NEWEST", (2, 1000))
     files = {f"{n % 3}/{n}": b"%d" % n for n in range(20)}
     write_files(root, files)
     moment = await store_folder(stores, root)

@@ -9,8 +9,8 @@ import pytest
 from tests.support.storage.files import Keeping, keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing import intake
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing import change_intake
 from threefold.protect.files.watching import observer
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files import compaction
@@ -74,7 +74,7 @@ async def test_a_folder_comes_back_while_the_backlog_has_its_deletion(stores, ro
         return await running.keeper._take_backlog()
 
     async with keeping(stores, root) as running:
-        monkeypatch.setattr(intake, "WAIT_FILES", 5)
+        monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
         running.keeper._take_backlog = take
         (root / "folder").rename(tmp_path / "away")
         await running.idle()

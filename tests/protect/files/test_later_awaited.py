@@ -47,7 +47,7 @@ async def _half_restored(
             await go_on.wait()
         return await stage(*arguments, **options)
 
-    monkeypatch.setattr("threefold.protect.files.restoring.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.protect.files.restoring.files_restore.sync_file_system", lambda _: None)
     monkeypatch.setattr(later_restore, "restore_files", paused)
     monkeypatch.setattr(later_restore, "_BATCH_FILES", (len(PLACED), 100))
     async with open_catalogue(stores.another()) as catalogue:

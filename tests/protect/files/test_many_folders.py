@@ -10,8 +10,9 @@ from inotify_simple import INotify
 
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
 from tests.support.waiting import until
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.watching import marks, observer, watch
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.watching import event_watch, observer
+from threefold.protect.files.watching import fanotify as marks
 from threefold.protect.files.watching.watch_limit import WatchLimit
 from threefold.storage.files.catalogue import open_catalogue
 
@@ -44,7 +45,7 @@ def allowed(monkeypatch):
     monkeypatch.setattr(INotify, "add_watch", add_watch)
     monkeypatch.setattr(INotify, "rm_watch", lambda self, found: (used.discard(found), remove(self, found)))
     monkeypatch.setattr(marks.FanotifyMarks, "add", lambda *_: False)
-    monkeypatch.setattr(watch, "watch_limit", lambda: WatchLimit(limit[0]))
+    monkeypatch.setattr(event_watch, "watch_limit", lambda: WatchLimit(limit[0]))
     return limit
 
 
@@ -80,7 +81,7 @@ async def test_commits_wait_for_a_short_scan(stores, root, allowed):
 
 
 async def test_a_long_scan_is_a_gap_until_the_limit_is_raised(stores, root, allowed, monkeypatch):
-    monkeypatch.setattr(watch, "_SHORT_SCAN", 2)
+    monkeypatch.setattr(event_watch, "_SHORT_SCAN", 2)
     monkeypatch.setattr(observer, "_BLIND_PAUSE", 0)
     async with keeping(stores, root, scan_s=3600) as running:
         assert "too-few-watches" in running.problems
@@ -132,12 +133,12 @@ async def test_commits_wait_for_a_hard_link_without_a_watch(stores, root, tmp_pa
 
 
 async def test_changes_outside_the_set_wake_the_agent_once_between_two_ticks(root, tmp_path, fanotify):
-    with closing(watching := watch.Watch(folder := FolderSource(root))):
+    with closing(watching := event_watch.Watch(folder := FolderSource(root))):
         list(folder.walk(b""))
         write_files(tmp_path, {"outside": b"1"})
         assert not watching.read()
         write_files(root, {"7/a/b/file": b"2"})
         assert not select.select([watching], [], [], 0)[0]
-        assert watching.read() == [(b"7/a/b/file", watch.Happened.CLOSED)]
+        assert watching.read() == [(b"7/a/b/file", event_watch.Happened.CLOSED)]
         write_files(root, {"7/a/b/file": b"3"})
         assert select.select([watching], [], [], 0)[0]

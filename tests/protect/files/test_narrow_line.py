@@ -9,8 +9,8 @@ from tests.support.storage.files import keeping, memory_set, stored_contents, wr
 from tests.support.storage.narrow_line import NarrowLine
 from tests.support.waiting import delay
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing.agent import Agent
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.storage.files.journal_writer import JournalWriter

@@ -5,7 +5,7 @@ import os
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, stored_contents, write_files
-from threefold.protect.files.watching import folder_watches
+from threefold.protect.files.watching import inotify_watches
 from threefold.storage.files.catalogue import open_catalogue
 
 
@@ -24,7 +24,7 @@ def root(tmp_path):
 @pytest.mark.parametrize("linked", ["before the start", "later"])
 async def test_all_names_of_a_changed_hard_link_are_stored(stores, root, monkeypatch, linked, has_watches):
     if not has_watches:
-        monkeypatch.setattr(folder_watches.FileWatches, "add", lambda *_, **__: None)
+        monkeypatch.setattr(inotify_watches.FileWatches, "add", lambda *_, **__: None)
     (root / "folder").mkdir()
     if linked == "before the start":
         (root / "folder/b").hardlink_to(root / "a")
@@ -51,7 +51,7 @@ async def test_a_further_name_does_not_store_the_others_again(stores, root):
 
 @pytest.mark.parametrize("how", ["a hard link", "a mounted file"])
 async def test_a_write_through_a_path_outside_the_set(stores, root, tmp_path, mounts, monkeypatch, how):
-    monkeypatch.setattr(folder_watches, "_MAX_RECENT", 0)
+    monkeypatch.setattr(inotify_watches, "_MAX_RECENT", 0)
     if how == "a hard link":
         (root / "b").hardlink_to(tmp_path / "outside/file")
     else:

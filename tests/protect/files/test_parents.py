@@ -17,9 +17,9 @@ from tests.support.waiting import next_poll
 from threefold.features.standby.files_copy import FilesCopy
 from threefold.features.standby.files_place import CopyPlace
 from threefold.kernel.output.progress import NoProgress
+from threefold.protect.files.restoring.files_restore import restore_files
 from threefold.protect.files.restoring.parents import guessed_parent_notes
-from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.sources.file_source import excluding
 from threefold.recover.files.set_restore import LaterSets
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment

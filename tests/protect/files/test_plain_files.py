@@ -7,13 +7,13 @@ from contextlib import closing
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.protect.files.sources import folder as folder_module
+from threefold.protect.files.sources import folder_source as folder_module
 from threefold.protect.files.sources import plain_files
-from threefold.protect.files.sources.changes import PathChange, Stamp
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.sources.path_changes import PathChange, Stamp
 from threefold.protect.files.sources.plain_files import PlainFiles
 from threefold.protect.files.sources.workers import Worker
-from threefold.protect.files.storing.intake import ChangeBacklog
+from threefold.protect.files.storing.change_intake import ChangeBacklog
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.version import Version, encode, sort_key

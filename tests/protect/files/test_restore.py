@@ -17,9 +17,9 @@ from tests.support.postgres.cluster import small_disk
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.progress import NoProgress
-from threefold.protect.files.restoring import disk as restore_disk
-from threefold.protect.files.restoring import restore as module
-from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
+from threefold.protect.files.restoring import files_restore as module
+from threefold.protect.files.restoring import target_disk as restore_disk
+from threefold.protect.files.restoring.files_restore import Existing, Restored, restore_files
 from threefold.protect.files.sources import holes
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact

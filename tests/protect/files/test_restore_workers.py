@@ -14,10 +14,10 @@ from tests.support.postgres.cluster import small_disk
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, found_in
 from tests.support.waiting import until
 from threefold.kernel.errors import Unavailable
-from threefold.protect.files.restoring import disk as restore_disk
-from threefold.protect.files.restoring import room as restore_room
+from threefold.protect.files.restoring import restore_room
 from threefold.protect.files.restoring import small_files as restore_workers
-from threefold.protect.files.restoring.restore import Existing
+from threefold.protect.files.restoring import target_disk as restore_disk
+from threefold.protect.files.restoring.files_restore import Existing
 from threefold.protect.files.restoring.writer import ContentWriter
 from threefold.protect.files.sources.workers import Worker
 from threefold.storage.files import attributes

@@ -19,11 +19,11 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.applications.left_out import Coverage
-from threefold.protect.files.rows import queries as row_queries
+from threefold.protect.files.rows import row_queries
 from threefold.protect.files.rows.elsewhere import find_elsewhere
-from threefold.protect.files.rows.findings import RowSource, without_files
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing.agent import Agent
+from threefold.protect.files.rows.row_findings import RowSource, without_files
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.storing.row_lookup import LookupPauses, Ready, RowLookup
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import coverage_of, references_by_database, row_source

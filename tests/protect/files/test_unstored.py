@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing import intake, keeper
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing import change_intake, keeper
 from threefold.protect.files.watching import observer
 from threefold.protect.files.wiring.files_secrets import all_excluded, store_keys, withheld
 from threefold.settings.sections.store import Store
@@ -31,7 +31,7 @@ async def test_large_special_and_open_files_are_named_until_they_are_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stores = memory_set()
-    monkeypatch.setattr(intake, "WAIT_FILE_BYTES", 10)
+    monkeypatch.setattr(change_intake, "WAIT_FILE_BYTES", 10)
     monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
     write_files(tmp_path, {"first": b"1", "log": b""})
     os.mkfifo(tmp_path / "pipe")

@@ -10,7 +10,7 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.protect.leader.admission import _started, current_heirs
+from threefold.protect.leader.heir_admission import _started, current_heirs
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.storage.quorum.heirs import Heir, barring_heir
 from threefold.storage.quorum.history import Span

@@ -20,13 +20,13 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse
 from threefold.protect.leader import leader_loop, primary_connector, wal_receiver
 from threefold.protect.leader.candidacy import Candidate, Leadership
-from threefold.protect.leader.comparison import LogComparison
 from threefold.protect.leader.continuity import NewPart
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import TakeoverTimeouts
 from threefold.protect.leader.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.epoch_leader import Leader
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.leader_loop import LeaderLoop
+from threefold.protect.leader.log_comparison import LogComparison
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.production_gate import ProductionGate
 from threefold.protect.leader.stream import Durability, _Arrival

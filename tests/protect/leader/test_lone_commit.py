@@ -20,9 +20,9 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.stream_messages import WalData
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch_leader import Leader
 from threefold.protect.leader.idleness import QUIET_S
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.primary_watch import PrimaryWatch
 from threefold.protect.leader.stream import Durability

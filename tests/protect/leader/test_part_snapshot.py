@@ -15,7 +15,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.server_errors import MissingFile
-from threefold.protect.leader import comparison, part_snapshot
+from threefold.protect.leader import log_comparison, part_snapshot
 from threefold.protect.snapshot import needed_log
 from threefold.storage.vault.manifest import Summary
 
@@ -86,7 +86,7 @@ async def test_in_a_new_part_a_standby_is_used_only_with_the_primarys_wal(
 
     monkeypatch.setattr(command, "_connect", connect)
     monkeypatch.setattr(command, "conninfo_of", lambda _found, dsn: dsn)
-    monkeypatch.setattr(comparison, "wal_of_primary", wal)
+    monkeypatch.setattr(log_comparison, "wal_of_primary", wal)
     found: Any = SimpleNamespace(sites=lambda: [SimpleNamespace(name="cloud", dsn="standby")])
     leader: Any = SimpleNamespace(part=part, system_identifier=7, timeline=1, settled=Lsn(100))
     async with AsyncExitStack() as links:
@@ -98,5 +98,5 @@ async def test_removed_wal_does_not_count_as_equal(monkeypatch: pytest.MonkeyPat
     async def removed(*_: object) -> bytes:
         raise MissingFile("removed")
 
-    monkeypatch.setattr(comparison, "wal_of_primary", removed)
-    assert not await comparison.same_wal("a", "b", SystemClock(), end=Lsn(100), timeline=1, segment_bytes=2**24)
+    monkeypatch.setattr(log_comparison, "wal_of_primary", removed)
+    assert not await log_comparison.same_wal("a", "b", SystemClock(), end=Lsn(100), timeline=1, segment_bytes=2**24)

@@ -13,7 +13,7 @@ from tests.support.sites.recovery import CLOCK, KEYRING, three_stores
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.protect.leader import settings_recorder
-from threefold.protect.snapshot.server_record import ObservedConfiguration
+from threefold.protect.snapshot.server_configuration import ObservedConfiguration
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.vault.server_record import DOCUMENT_KIND, ServerRecord, from_document
 

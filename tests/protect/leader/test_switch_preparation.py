@@ -11,8 +11,8 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.liveness import LivenessWatch, Work
+from threefold.protect.leader.draas_server import IDLE_S, STREAMING_S, SitePoll
 from threefold.protect.leader.read_ahead import ReadAhead
-from threefold.protect.leader.run import IDLE_S, STREAMING_S, SitePoll
 from threefold.protect.primary.active_site import ActiveSite
 from threefold.storage.quorum.entry_cache import EntryCache
 

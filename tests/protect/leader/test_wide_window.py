@@ -19,8 +19,8 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.protocols import frames
 from threefold.postgres.replication.stream_messages import WalData
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import Epoch
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.stream import Durability
 from threefold.storage.quorum.constants import WIDE_WINDOW, WINDOW

@@ -22,7 +22,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
-from threefold.protect.leader.comparison import part_for_successor
+from threefold.protect.leader.log_comparison import part_for_successor
 from threefold.protect.registry import feature_registry, registration
 from threefold.protect.registry import feature_registry as registry
 from threefold.protect.registry.feature_registry import Registry

@@ -35,7 +35,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.wal_summaries import Truncations
 from threefold.postgres.server.process import chown_tree
-from threefold.protect.snapshot.run import SnapshotInfo
+from threefold.protect.snapshot.take_snapshot import SnapshotInfo
 from threefold.recover.eject.store_export import eject
 from threefold.recover.folder.destination import Destination
 from threefold.recover.plan.targets import Immediate, Latest

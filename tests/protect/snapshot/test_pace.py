@@ -15,7 +15,7 @@ from tests.support.sites.protect_process import site
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, until
 from threefold.kernel.clock import SystemClock
-from threefold.protect.snapshot.packing import SnapshotPace
+from threefold.protect.snapshot.snapshot_packer import SnapshotPace
 from threefold.settings.sections.snapshot import SnapshotSection
 from threefold.storage.line.carrier import announce
 from threefold.storage.line.sharing import the_line

@@ -28,7 +28,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.replication.base_backup import BackupEvent
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.stream_messages import ArchiveData
-from threefold.protect.snapshot.run import take_snapshot
+from threefold.protect.snapshot.take_snapshot import take_snapshot
 from threefold.recover.plan.targets import Latest
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.presence import Presence

@@ -28,7 +28,7 @@ from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import WrongOpener
 from threefold.kernel.errors import Damaged
-from threefold.protect.leader.background import background_tasks
+from threefold.protect.leader.background_tasks import background_tasks
 from threefold.settings.master_keys import unwrap_from_stores
 from threefold.storage.keys.wrapped import copies
 from threefold.storage.quorum.object_keys import wrapped_key

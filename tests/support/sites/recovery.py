@@ -25,8 +25,8 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_name
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.snapshot.parent import Incremental
-from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
-from threefold.protect.snapshot.server_record import record_server
+from threefold.protect.snapshot.server_configuration import record_server
+from threefold.protect.snapshot.take_snapshot import SnapshotInfo, take_snapshot
 from threefold.recover.plan.recovery_log import LogOpener, OpenLog
 from threefold.recover.plan.targets import Target
 from threefold.recover.recovery import recover

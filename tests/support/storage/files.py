@@ -16,9 +16,9 @@ from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.files.reporting.condition import SetObservations
-from threefold.protect.files.restoring.doubts import Doubts, doubts_of
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.reporting.set_observations import SetObservations
+from threefold.protect.files.restoring.files_doubts import Doubts, doubts_of
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files.catalogue import Catalogue, open_catalogue

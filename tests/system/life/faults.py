@@ -47,7 +47,7 @@ FAULTS = [
         fails_with="recovery: .*files are wrong",
         edits=(
             Edit(
-                "threefold/upkeep/prune/file_sets.py",
+                "threefold/upkeep/prune/pruned_sets.py",
                 old="    return Horizon(",
                 new="    snapshots = [each for each in snapshots if not each.is_single]\n    return Horizon(",
             ),

@@ -1,9 +1,9 @@
 """Simulates the catch-ups of a cluster: replicas that fence the log, replay it and are promoted.
 
 The tested decisions are production code: `fence`, `opening`, `start`, and quorum/heirs.py. The hook takes the steps of
-protect/leader/catch_up_fence.py, the leader those of protect/leader/admission.py. Hooks are killed and stall at every
-point, several run at the same time, and a replica may be promoted long after another one was elected. Deposed primaries
-run on, and leaders keep starting for them.
+protect/leader/catch_up_fence.py, the leader those of protect/leader/heir_admission.py. Hooks are killed and stall at
+every point, several run at the same time, and a replica may be promoted long after another one was elected. Deposed
+primaries run on, and leaders keep starting for them.
 
 Invariant: the newest replica whose hook has succeeded has every confirmed byte, unless it has confirmed that itself. So
 no commit is lost, and two servers never confirm at the same time.

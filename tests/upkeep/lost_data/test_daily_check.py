@@ -20,7 +20,7 @@ from threefold.storage.quorum.objects import Codec, claimed_log
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Unknown
 from threefold.upkeep.lost_data.daily_check import check_for_damage, scrub_all
-from threefold.upkeep.lost_data.findings import integrity_findings
+from threefold.upkeep.lost_data.integrity_findings import integrity_findings
 from threefold.upkeep.scrub import scrub, spot_check
 from threefold.upkeep.scrub.scrub_record import KEY as SCRUB_RECORD
 

@@ -19,8 +19,8 @@ from threefold.protect.reports.lost_data_signal import POLL_S, announce, keep_he
 from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.verify_stored import verify_stored
 from threefold.upkeep.lost_data.evidence import of_scrub, of_verification
-from threefold.upkeep.lost_data.findings import describe_gone, integrity_findings
-from threefold.upkeep.lost_data.review import record_failed_run, review
+from threefold.upkeep.lost_data.integrity_findings import describe_gone, integrity_findings
+from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -26,7 +26,7 @@ from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.store import CreateResult, Locked, NotLocked, Unknown
 from threefold.storage.vault.manifest import snapshot_key
 from threefold.upkeep.prune.prune import Prune
-from threefold.upkeep.prune.survey import Surveyor
+from threefold.upkeep.prune.surveyor import Surveyor
 from threefold.upkeep.scrub.scrub import Scrub
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -13,7 +13,7 @@ from threefold.storage.vault.copy_records import CopyRecords, Pin
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.prune.reachability import PruneSurvey, decide_prune, deletable_now
-from threefold.upkeep.prune.survey import _unusable
+from threefold.upkeep.prune.surveyor import _unusable
 
 SIZE = 2**24
 T0 = datetime(2026, 11, 22, 12, tzinfo=UTC)

@@ -28,7 +28,7 @@ from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.stores.store import Unknown
 from threefold.storage.vault.copy_records import PREFIX
 from threefold.storage.vault.manifest import snapshot_key
-from threefold.upkeep.lost_data.review import assess_database
+from threefold.upkeep.lost_data.loss_review import assess_database
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -17,7 +17,7 @@ from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import line_of
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.server_record import DOCUMENT_KIND, DocumentName
-from threefold.upkeep.prune.wal_needs import unneeded_settings
+from threefold.upkeep.prune.replay_needs import unneeded_settings
 
 
 def _name(at: int, *, timeline: int = 1, part: int = 0, minute: int | None = None) -> DocumentName:

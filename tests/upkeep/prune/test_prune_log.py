@@ -30,7 +30,7 @@ from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Gone, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, snapshot_key
-from threefold.upkeep.prune.survey import Surveyor
+from threefold.upkeep.prune.surveyor import Surveyor
 from threefold.upkeep.scrub.scrub import Scrub
 
 FIRST = object_keys.segment_key(1, 0)

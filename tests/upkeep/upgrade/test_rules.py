@@ -19,9 +19,9 @@ from threefold.kernel.version import version
 from threefold.postgres.binaries import find_binaries
 from threefold.protect.registry.known_processes import KnownProcess
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice
-from threefold.upkeep.upgrade import rules
-from threefold.upkeep.upgrade.rules import RunningCluster, Situation, StoredCluster
+from threefold.upkeep.upgrade import upgrade_rules
 from threefold.upkeep.upgrade.steps import dump_steps, postgresql_steps, threefold_steps
+from threefold.upkeep.upgrade.upgrade_rules import RunningCluster, Situation, StoredCluster
 
 NOW, SIZE = "2026-05-04T10:00:00+00:00", 16 * 2**20
 SETTINGS = {
@@ -33,9 +33,9 @@ SETTINGS = {
 OLD = RunningCluster(7, 15, "15.4", Lsn(100), SIZE, ("crm", "postgres"), streams=True, settings=SETTINGS)
 NEW = replace(OLD, system_identifier=8, major=18, version="18.1", position=Lsn(200))
 IDLE = Situation([], UpgradeNotice(), StoredCluster((7,), 0, Lsn(100), SIZE, 15, has_snapshot=True, majors=(15,)), OLD)
-BEGUN = replace(IDLE, notice=rules.begin(IDLE, 18, NOW))
+BEGUN = replace(IDLE, notice=upgrade_rules.begin(IDLE, 18, NOW))
 STARTED = replace(BEGUN, primary=NEW)
-ACCEPTED = replace(STARTED, notice=rules.accept(STARTED, NOW))
+ACCEPTED = replace(STARTED, notice=upgrade_rules.accept(STARTED, NOW))
 READY = replace(ACCEPTED, stored=replace(IDLE.stored, systems=(7, 8), part=1, major=18))
 EARLIER = [
     KnownProcess("agent-eu", "standby", (), "eu1", NOW),
@@ -56,10 +56,10 @@ EARLIER = [
 def test_a_wrong_cluster_needs_force(other: dict[str, Any], why: str) -> None:
     seen = replace(BEGUN, primary=replace(NEW, **other))
     with pytest.raises(Refused, match=why):
-        rules.accept(seen, NOW)
+        upgrade_rules.accept(seen, NOW)
     with pytest.raises(Refused, match="never protected"):
-        rules.accept(seen, NOW, back=True)
-    assert rules.accept(seen, NOW, force=True).ends(0)
+        upgrade_rules.accept(seen, NOW, back=True)
+    assert upgrade_rules.accept(seen, NOW, force=True).ends(0)
 
 
 @pytest.mark.parametrize(
@@ -74,36 +74,36 @@ def test_a_wrong_cluster_needs_force(other: dict[str, Any], why: str) -> None:
 )
 def test_force_does_not_accept_everything(seen: Situation, why: str) -> None:
     with pytest.raises(Refused, match=why):
-        rules.accept(seen, NOW, force=True)
+        upgrade_rules.accept(seen, NOW, force=True)
 
 
 def test_transaction_ids_are_compared_across_the_wraparound() -> None:
     seen = replace(STARTED, stored=replace(IDLE.stored, next_xid=2**32 + 10))
     for first in (10, 11):
-        assert rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW).ends(0)
+        assert upgrade_rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW).ends(0)
     for first in (9, 2**32 - 5):
         with pytest.raises(Refused, match="older copy"):
-            rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW)
+            upgrade_rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW)
 
 
 def test_a_minor_upgrade_needs_new_agents_and_a_major_one_all_processes() -> None:
-    assert rules.begin(replace(IDLE, processes=EARLIER[1:]), 0, NOW).in_progress
+    assert upgrade_rules.begin(replace(IDLE, processes=EARLIER[1:]), 0, NOW).in_progress
     for processes, major in ((EARLIER[:1], 0), (EARLIER[1:], 18)):
         with pytest.raises(Refused, match="postgresql-upgrades"):
-            rules.begin(replace(IDLE, processes=processes), major, NOW)
+            upgrade_rules.begin(replace(IDLE, processes=processes), major, NOW)
     with pytest.raises(BadInput):
-        rules.begin(IDLE, 15, NOW)
+        upgrade_rules.begin(IDLE, 15, NOW)
 
 
 def test_finish_waits_for_the_stream_and_the_agents() -> None:
     for change in ({"alarmed_agents": ["eu"]}, {"primary": None}, {"primary": replace(NEW, streams=False)}):
         with pytest.raises(Unavailable):
-            rules.finish(replace(READY, **change))
+            upgrade_rules.finish(replace(READY, **change))
 
 
 def test_finish_withdraws_only_an_unused_acceptance() -> None:
-    assert rules.finish(READY).ends(0)
-    assert not rules.finish(replace(ACCEPTED, primary=OLD)).ends(0)
+    assert upgrade_rules.finish(READY).ends(0)
+    assert not upgrade_rules.finish(replace(ACCEPTED, primary=OLD)).ends(0)
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_a_major_upgrade_makes_the_copy_of_a_source_again(seen: Situation) -> No
 
 
 def test_the_new_copy_is_a_remaining_step_after_finish() -> None:
-    seen = replace(READY, notice=rules.finish(READY), has_source=True, copy_ended=True)
+    seen = replace(READY, notice=upgrade_rules.finish(READY), has_source=True, copy_ended=True)
     commands = [each.command for each in postgresql_steps(seen, 0)]
     assert commands == ["threefold source init --again", "threefold source run"]
     assert "Remaining steps:" in list(upgrade_view._check_lines(seen, 0, {}))

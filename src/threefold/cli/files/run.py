@@ -29,11 +29,11 @@ from threefold.kernel.output.words import plural, sentence, shown_path, size
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.protect.files.restoring import browse
 from threefold.protect.files.restoring.browse import BrowsedEntry, SetSummary, full_name, milliseconds
-from threefold.protect.files.restoring.doubts import Doubts, doubts_of
+from threefold.protect.files.restoring.files_doubts import Doubts, doubts_of
+from threefold.protect.files.restoring.files_restore import Existing, restore_files
 from threefold.protect.files.restoring.in_place import folders_above
-from threefold.protect.files.restoring.restore import Existing, restore_files
-from threefold.protect.files.restoring.result import Restored, unstored_lines
-from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.restoring.restore_result import Restored, unstored_lines
+from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.wiring.referenced_sets import live_root_of, require_set
 from threefold.recover.plan.recovery_log import only_store
 from threefold.settings.components import Components

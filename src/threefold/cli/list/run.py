@@ -26,7 +26,7 @@ from threefold.storage.vault import manifest
 from threefold.storage.vault.chunk_store import SnapshotCatalogue
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
-from threefold.upkeep.lost_data.findings import describe_gone
+from threefold.upkeep.lost_data.integrity_findings import describe_gone
 
 
 async def list_points(given: ListOptions) -> None:

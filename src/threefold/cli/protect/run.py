@@ -34,11 +34,11 @@ from threefold.kernel.process.child_process import python_command
 from threefold.kernel.process.start_mark import mark_start
 from threefold.kernel.report import log_event
 from threefold.protect.leader.agent_process import AgentProgram, keep_agent
-from threefold.protect.leader.background import StartTask, background_tasks
-from threefold.protect.leader.comparison import FormerSystem
-from threefold.protect.leader.deployment import LeaderContext
+from threefold.protect.leader.background_tasks import StartTask, background_tasks
+from threefold.protect.leader.draas_server import protect as protect_until
+from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.leader.log_comparison import FormerSystem
 from threefold.protect.leader.production_choice import judge_after_failure, with_way_back
-from threefold.protect.leader.run import protect as protect_until
 from threefold.protect.leader.site_paths import spool_of
 from threefold.protect.leader.snapshot_process import run_at_low_priority
 from threefold.protect.leader.stream import Durability

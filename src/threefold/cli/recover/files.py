@@ -30,7 +30,7 @@ from threefold.postgres.server.postmaster import postmaster_of
 from threefold.protect.applications.known_applications import may_lack_files
 from threefold.protect.files.later.outline import outline_of_large_set
 from threefold.protect.files.restoring.hold import RestoreHold, hold_file, read_hold, restored_to, write_hold
-from threefold.protect.files.restoring.result import unstored_lines
+from threefold.protect.files.restoring.restore_result import unstored_lines
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet

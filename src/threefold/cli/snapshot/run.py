@@ -24,17 +24,17 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
-from threefold.protect.leader.comparison import same_wal
+from threefold.protect.leader.log_comparison import same_wal
 from threefold.protect.leader.production_choice import naming_successor, require_production
-from threefold.protect.production.judgement import read_postmaster
+from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
-from threefold.protect.snapshot.packing import SnapshotPace
 from threefold.protect.snapshot.parent import Incremental
-from threefold.protect.snapshot.run import SnapshotInfo, take_snapshot
+from threefold.protect.snapshot.server_configuration import record_server
 from threefold.protect.snapshot.server_link import ServerLink, StandbyUnavailable, ViaStandby, standby_errors
-from threefold.protect.snapshot.server_record import record_server
 from threefold.protect.snapshot.settled import until_settled
+from threefold.protect.snapshot.snapshot_packer import SnapshotPace
+from threefold.protect.snapshot.take_snapshot import SnapshotInfo, take_snapshot
 from threefold.settings.components import Components, active_site_reader, check_membership, conninfo_of
 from threefold.settings.sections.snapshot import snapshot_rate
 from threefold.storage.stores.reserve import keep_reserves
@@ -120,7 +120,7 @@ async def _leader(parts: Components) -> LeaderStatus:
 
 async def _look_for_lost_data(parts: Components, warn: Callable[[str], None]) -> None:
     """Record what the stores have lost. A snapshot ends a loss of the database, and runs more often than a scrub."""
-    from threefold.upkeep.lost_data.review import review  # noqa: PLC0415 - slow, and only needed at the end
+    from threefold.upkeep.lost_data.loss_review import review  # noqa: PLC0415 - slow, and only needed at the end
 
     await review(Vault(parts.stores, parts.keyring, parts.clock), warn, sets=parts.settings.files)
 

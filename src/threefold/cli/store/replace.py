@@ -38,7 +38,7 @@ from threefold.storage.quorum.membership import ConfiguredStores, Membership, Me
 from threefold.storage.quorum.store_status import REPLACE_PAGE
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, Unknown
-from threefold.upkeep.prune.listing import holdings
+from threefold.upkeep.prune.merged_listing import holdings
 
 _POLL_INTERVAL_S: Final = 2.0
 _POLLS_PER_COUNT: Final = 5

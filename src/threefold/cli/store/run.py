@@ -26,8 +26,8 @@ from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, r
 from threefold.storage.stores.store import Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.lost_data.evidence import of_scrub
-from threefold.upkeep.lost_data.review import record_failed_run, review
-from threefold.upkeep.prune.listing import StoreListing
+from threefold.upkeep.lost_data.loss_review import record_failed_run, review
+from threefold.upkeep.prune.merged_listing import StoreListing
 from threefold.upkeep.prune.prune_wiring import renewal_of
 from threefold.upkeep.prune.renew import RenewalResult
 from threefold.upkeep.scrub.inventory import Inventory, StoreStatus, take_inventory

@@ -30,9 +30,8 @@ from threefold.protect.registry.registration import register
 from threefold.settings.components import Components
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
-from threefold.upkeep.upgrade import rules
+from threefold.upkeep.upgrade import upgrade_rules
 from threefold.upkeep.upgrade.observe import situation_of, until_recoverable
-from threefold.upkeep.upgrade.rules import Situation, Stage
 from threefold.upkeep.upgrade.steps import (
     COPY_AGAIN,
     RELEASE_SOURCE,
@@ -42,6 +41,7 @@ from threefold.upkeep.upgrade.steps import (
     postgresql_steps,
     threefold_steps,
 )
+from threefold.upkeep.upgrade.upgrade_rules import Situation, Stage
 
 _FINISH_TIMEOUT_S: Final = 45.0
 _FINISH_POLL_S: Final = 1.0
@@ -145,7 +145,7 @@ async def check(given: UpgradeCheckOptions) -> None:
         await register(COMMANDS, parts.stores, parts.keyring, parts.clock)  # before the list is read
         seen = await situation_of(parts, detailed=True)
         _supported(seen.primary.major if seen.primary else None)
-        rules.check_target(seen, to_major)
+        upgrade_rules.check_target(seen, to_major)
         majors = sorted({*seen.stored.majors, to_major, seen.notice.to_major} - {0})
         programs = {major: _installed(parts, major) for major in majors}
     given.output.result(_check_facts(seen, to_major, programs), *_check_lines(seen, to_major, programs))
@@ -156,7 +156,7 @@ async def begin(given: BeginOptions) -> None:
     to_major = _supported(given.to)
     async with given.open("upgrade") as parts:
         seen = await situation_of(parts)
-        notice = rules.begin(seen, to_major, _now(parts))
+        notice = upgrade_rules.begin(seen, to_major, _now(parts))
         await _write(given, parts, notice)
     if seen.primary is not None and not seen.primary.streams:
         given.output.warn("no DRaaS server streams from the primary: start `threefold protect` before you stop it")
@@ -176,9 +176,9 @@ async def accept(given: AcceptOptions) -> None:
     output, waits = given.output, not given.no_wait
     async with given.open("upgrade") as parts:
         seen = await situation_of(parts)
-        primary = rules.writable_primary(seen)
+        primary = upgrade_rules.writable_primary(seen)
         _supported(primary.major)
-        notice = rules.accept(seen, _now(parts), back=given.back, force=given.force)
+        notice = upgrade_rules.accept(seen, _now(parts), back=given.back, force=given.force)
         await _write(given, parts, notice)
         for problem in primary.problems:
             if effect_of(problem) is Effect.UNCONFIRMED:
@@ -207,7 +207,7 @@ async def finish(given: FinishOptions) -> None:
             _supported(seen.primary.major if seen.primary and not given.force else None)
             try:
                 # Without an upgrade the notice is written too: an interrupted command may have reached one store only.
-                notice = rules.finish(seen, force=given.force or not seen.notice.in_progress)
+                notice = upgrade_rules.finish(seen, force=given.force or not seen.notice.in_progress)
                 break
             except Unavailable as error:
                 if parts.clock.monotonic() > deadline:

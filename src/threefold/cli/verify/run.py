@@ -27,7 +27,7 @@ from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import describe
 from threefold.upkeep.lost_data.evidence import of_verification
-from threefold.upkeep.lost_data.review import record_failed_run, review
+from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 
 
 async def verify(given: VerifyOptions) -> None:

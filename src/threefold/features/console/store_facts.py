@@ -18,7 +18,7 @@ from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
 from threefold.storage.stores.store import Unknown
 from threefold.storage.traffic.traffic_recorder import read_traffic
-from threefold.upkeep.prune.listing import union
+from threefold.upkeep.prune.merged_listing import union
 from threefold.upkeep.prune.renew import MANIFESTS
 from threefold.upkeep.scrub.inventory import StoreStatus, take_inventory
 from threefold.upkeep.scrub.scrub_record import ScrubRecord, read_record

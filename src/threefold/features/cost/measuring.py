@@ -33,7 +33,7 @@ from threefold.storage.traffic.request_counts import FILES, LOG
 from threefold.storage.traffic.traffic_recorder import read_traffic
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.revisions import original
-from threefold.upkeep.prune.listing import holdings, union
+from threefold.upkeep.prune.merged_listing import holdings, union
 
 _PRIMARY_TIMEOUT_S: Final = 5.0
 

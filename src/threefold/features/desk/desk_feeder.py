@@ -18,7 +18,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.protocols.desk_protocol import DeskState, SendingSite
 from threefold.kernel.report import log_event
-from threefold.protect.production.judgement import read_postmaster
+from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.settings.sections.sections import Settings

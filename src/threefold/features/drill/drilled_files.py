@@ -19,11 +19,11 @@ from threefold.features.drill.step_log import StepLog
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.output.words import plural, size
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of
-from threefold.protect.files.restoring.doubts import gap_notes
-from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.rows.queries import has_tables
+from threefold.protect.files.restoring.files_doubts import gap_notes
+from threefold.protect.files.restoring.files_restore import restore_files
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.rows.references import Findings, ReferencedFolder, check_references
+from threefold.protect.files.rows.row_queries import has_tables
 from threefold.protect.files.sources.holes import FileNamer, space_of
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment

@@ -34,7 +34,7 @@ from threefold.kernel.process.child_process import python_command
 from threefold.kernel.report import Report
 from threefold.postgres.hosts import LastPrimary
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.wiring.agent_wiring import set_stores
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.protect.guard.guard_wiring import guard_files
@@ -44,10 +44,10 @@ from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
-from threefold.protect.snapshot.packing import SnapshotPace
-from threefold.protect.snapshot.run import take_snapshot
-from threefold.protect.snapshot.server_record import record_server
+from threefold.protect.snapshot.server_configuration import record_server
 from threefold.protect.snapshot.settled import until_settled
+from threefold.protect.snapshot.snapshot_packer import SnapshotPace
+from threefold.protect.snapshot.take_snapshot import take_snapshot
 from threefold.recover.files.files_moment import newest_moment
 from threefold.recover.plan.recovery_log import open_log_quickly
 from threefold.settings.components import Components, agent_lock, calm_gate, conninfo_of, journal_of

@@ -9,5 +9,5 @@ the stores. On any other host, server_source.py asks a DRaaS server, which answe
 
 The fence itself is in protect/leader/catch_up_fence.py, which names the replica as the log's heir
 (storage/quorum/heirs.py). After the promotion, the DRaaS server finds the new primary with postgres/hosts.py, and
-protect/leader/admission.py decides whether an epoch may begin for it.
+protect/leader/heir_admission.py decides whether an epoch may begin for it.
 """

@@ -37,7 +37,7 @@ from threefold.postgres.sql import Row, SqlLink
 from threefold.postgres.text_loader import with_text
 from threefold.postgres.wal.layout import PAGE_BYTES, records, segment_name
 from threefold.postgres.wal.timeline import History, begins_at, history_name, parse_history, timeline_at
-from threefold.protect.leader.replica import Replica
+from threefold.protect.leader.replica_rules import Replica
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.recover.folder.marker import Marker, read_marker
 from threefold.recover.wal.pg_wal import split, zero_rest

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.timeline import History, parse_history
-from threefold.protect.leader.replica import Replica
+from threefold.protect.leader.replica_rules import Replica
 
 MAX_READ_BYTES: Final = 16 * 2**20
 ROUTES: Final = "/catch-up"

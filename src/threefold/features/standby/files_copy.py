@@ -26,11 +26,11 @@ from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural
 from threefold.kernel.report import Report
 from threefold.protect.files.later.record import remove_record
-from threefold.protect.files.restoring.doubts import gap_notes
+from threefold.protect.files.restoring.files_doubts import gap_notes
+from threefold.protect.files.restoring.files_restore import Existing, Restored, lack_of_room, restore_files, sync_files
 from threefold.protect.files.restoring.in_place import stored_as_folders, with_parents
-from threefold.protect.files.restoring.restore import Existing, Restored, lack_of_room, restore_files, sync_files
-from threefold.protect.files.restoring.result import unstored_lines
-from threefold.protect.files.restoring.room import free_bytes
+from threefold.protect.files.restoring.restore_result import unstored_lines
+from threefold.protect.files.restoring.restore_room import free_bytes
 from threefold.protect.files.restoring.sweep import (
     ENTRIES_AT_ONCE,
     CopyEntry,
@@ -39,7 +39,7 @@ from threefold.protect.files.restoring.sweep import (
     find_surplus,
     remove_surplus,
 )
-from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue

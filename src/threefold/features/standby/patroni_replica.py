@@ -24,8 +24,8 @@ from threefold.postgres.server_errors import MissingFile
 from threefold.postgres.wal.layout import PAGE_BYTES, segment_no, segment_start
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import History, begins_at, parse_history
-from threefold.protect.leader.comparison import wal_of_primary
 from threefold.protect.leader.continuity import NewPart, continuation, history_mismatch, wal_diverged, wal_removed
+from threefold.protect.leader.log_comparison import wal_of_primary
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import Marker

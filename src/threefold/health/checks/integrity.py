@@ -7,7 +7,7 @@ from typing import Final
 from threefold.health.checks.context import Context
 from threefold.health.checks.job_checks import known
 from threefold.kernel.output.finding import Finding
-from threefold.upkeep.lost_data.findings import integrity_findings
+from threefold.upkeep.lost_data.integrity_findings import integrity_findings
 
 KINDS: Final = ("data-lost", "moments-lost", "scrub-failed", "verify-failed")
 

@@ -38,7 +38,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Sample
 from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
-from threefold.protect.leader.background import background_tasks
+from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.erased_stores import read_contents

@@ -29,8 +29,6 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.applications.database_pattern import is_pattern
-from threefold.protect.files.rows.findings import RowSource
-from threefold.protect.files.rows.queries import databases_of
 from threefold.protect.files.rows.references import (
     Connection,
     ReferencedFolder,
@@ -39,8 +37,10 @@ from threefold.protect.files.rows.references import (
     normalised,
     read_only,
 )
+from threefold.protect.files.rows.row_findings import RowSource
+from threefold.protect.files.rows.row_queries import databases_of
+from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.mounts import is_volume, remote_file_system
-from threefold.protect.files.sources.source import excluding
 from threefold.protect.files.watching.watch_limit import watch_limit
 from threefold.protect.reports.files_beacon import FilesProblemKind, SetStatus
 from threefold.storage.files.version import shown

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.protect.files.rows.references import ReferencedFolder
-from threefold.protect.files.sources import folder as folders
+from threefold.protect.files.sources import folder_source as folders
 
 _MAX_EXAMPLES: Final = 3
 # Folders that grow with each stored change, by the entries that identify them.

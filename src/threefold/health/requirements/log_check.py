@@ -17,12 +17,12 @@ from threefold.kernel.report import discard_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.leader.admission import Barred, current_heirs, find_bar
-from threefold.protect.leader.comparison import HeldBack, LogComparison, compare
 from threefold.protect.leader.continuity import LogContinuation, NewPart
+from threefold.protect.leader.heir_admission import Barred, current_heirs, find_bar
+from threefold.protect.leader.log_comparison import HeldBack, LogComparison, compare
 from threefold.protect.leader.log_init import is_uninitialised, open_or_create_log
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import judge_primary
+from threefold.protect.production.primary_judgement import judge_primary
 from threefold.protect.production.standing import explanation, is_chosen
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver

@@ -11,7 +11,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import slug
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import Binaries
-from threefold.protect.snapshot.server_record import record_server
+from threefold.protect.snapshot.server_configuration import record_server
 from threefold.recover.machine.lacks import database_names
 from threefold.recover.machine.machine_check import MachineCheck
 from threefold.recover.machine.needs import extensions_in_use, machine_needs, preloaded_libraries

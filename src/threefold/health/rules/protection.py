@@ -228,7 +228,7 @@ def _while_starting(reasons: Iterable[Finding], commits: Commits) -> Iterator[Fi
 def _of_fence(leader: LeaderSeen | None) -> Finding | None:
     """Return the reason that a DRaaS server reports while a catch-up keeps it from leading, or None.
 
-    Its beacon states the cause and the way out (protect/leader/admission.py).
+    Its beacon states the cause and the way out (protect/leader/heir_admission.py).
     """
     if leader is None or not leader.lives or leader.state != "waiting-for-primary":
         return None

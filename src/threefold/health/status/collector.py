@@ -60,8 +60,8 @@ from threefold.postgres.hosts import has_several
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import too_few_stores
 from threefold.protect.production.open_fork import OpenFork
+from threefold.protect.production.primary_judgement import too_few_stores
 from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.reports.check_results import reported

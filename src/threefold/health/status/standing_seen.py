@@ -14,9 +14,9 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.leader.production_choice import judge_despite, open_fork_hint, standing_reason
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import judge_primary
 from threefold.protect.production.life import RunningPrimary, leads_for
 from threefold.protect.production.open_fork import OpenFork
+from threefold.protect.production.primary_judgement import judge_primary
 from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.lost_commits import LossCount

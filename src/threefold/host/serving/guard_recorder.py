@@ -31,8 +31,8 @@ from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.guard.records import GuardRecords, is_stored, knowledge_of
 from threefold.protect.guard.watch import Order
-from threefold.protect.production.judgement import read_postmaster
 from threefold.protect.production.life import seems_elsewhere
+from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.production.stored_chain import StoredChain, records_on
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import SILENCE_S, find_leader, read_leader

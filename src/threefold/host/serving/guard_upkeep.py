@@ -24,7 +24,7 @@ from threefold.protect.guard.records import GuardRecords, knowledge_of
 from threefold.protect.leader.production_choice import judge_despite, standing_reason
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.protect.primary.commit_wait import guard_stands_in
-from threefold.protect.production.judgement import Judgement, too_few_stores
+from threefold.protect.production.primary_judgement import Judgement, too_few_stores
 from threefold.protect.production.standing import explanation
 from threefold.protect.production.succession import Chain
 from threefold.protect.reports.leader_beacon import LeaderStatus

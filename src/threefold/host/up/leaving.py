@@ -14,7 +14,7 @@ from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, un
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systems_folder
-from threefold.protect.production.judgement import read_postmaster
+from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.settings.home import Home
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away

@@ -22,7 +22,7 @@ from threefold.protect.leader.production_choice import (
     withdraw_choice,
 )
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import Judgement, judge_primary
+from threefold.protect.production.primary_judgement import Judgement, judge_primary
 from threefold.protect.production.standing import is_chosen
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.leader_beacon import LeaderStatus

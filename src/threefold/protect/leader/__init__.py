@@ -3,12 +3,12 @@
 docs/explanation/quorum-log.md describes the protocol, and docs/reference/glossary.md its terms. A *line* is a timeline
 together with its part of the log (quorum/parts.py). Each route below names the modules in the order of the calls.
 
-**Becoming the leader.** `run.py` reads which site is active, and `leader_loop.py` leads for that site's primary, one
-epoch after another. `primary_connector.py` connects to the primary, and `log_init.py` opens or creates the log.
-`comparison.py` compares the two by the rules of `continuity.py` and `comparison.py`. `election_poll.py` waits until
-`election.py` allows a take-over. `candidacy.py` then claims an epoch, and has the safety argument. `epoch_leader.py`
-runs and ends the epoch, `epoch.py` connects its components, `wal_receiver.py` keeps the stream alive, and `voters.py`
-looks after the stores. All of them get their settings and services from `deployment.py`.
+**Becoming the leader.** `draas_server.py` reads which site is active, and `leader_loop.py` leads for that site's
+primary, one epoch after another. `primary_connector.py` connects to the primary, and `log_init.py` opens or creates the
+log. `log_comparison.py` compares the two by the rules of `continuity.py` and `log_comparison.py`. `election_poll.py`
+waits until `election.py` allows a take-over. `candidacy.py` then claims an epoch, and has the safety argument.
+`epoch_leader.py` runs and ends the epoch, `epoch.py` connects its components, `wal_receiver.py` keeps the stream alive,
+and `voters.py` looks after the stores. All of them get their settings and services from `leader_context.py`.
 
 **A recovered, replaced or cloned primary.** `production_gate.py` judges it by the rules of `protect/production`, and
 stores its succession.
@@ -21,9 +21,9 @@ position to PostgreSQL. If a spool is configured, `spool_manager.py` and `spool_
 disk while fewer than two stores answer.
 
 **A promotion by Patroni.** `postgres/hosts.py` finds the primary. `features/patroni/catch_up.py` calls
-`catch_up_fence.py`, which checks the replica with `replica.py` and ends the log for the old primary. `admission.py`
-then keeps every DRaaS server from leading for that primary, by the rules of `storage/quorum/heirs.py`. `admission.py`
-writes the beacon meanwhile.
+`catch_up_fence.py`, which checks the replica with `replica_rules.py` and ends the log for the old primary.
+`heir_admission.py` then keeps every DRaaS server from leading for that primary, by the rules of
+`storage/quorum/heirs.py`. `heir_admission.py` writes the beacon meanwhile.
 
 **A store that was away, or is replaced.** `voters.py` fills the store with `fill.py`, except for the copies that
 `voters.py` expects to be on their way. `fill.py` and
@@ -33,9 +33,9 @@ replacement.
 **A new part of the log.** `part_snapshot.py` logs what stays recoverable, and `part_snapshot.py` takes the part's first
 snapshot with `snapshot_process.py`.
 
-**A switch to another site.** `run.py` decides how often the active site is read, and `read_ahead.py` reads the
+**A switch to another site.** `draas_server.py` decides how often the active site is read, and `read_ahead.py` reads the
 log before the take-over needs it. `agent_process.py` keeps the agent of the recovery site running, as one of the tasks
-of `background.py`.
+of `background_tasks.py`.
 
 **The status, and an idle system.** `beacon_writer.py` publishes the leader's status, and `beacon_writer.py` says why
 the log is behind. `idleness.py` decides when that

@@ -24,9 +24,9 @@ from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import WAITING_S, Epoch
 from threefold.protect.leader.idleness import Idleness, SparedBeacon, is_well
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.part_snapshot import PartSnapshot
 from threefold.protect.leader.primary_watch import PrimaryWatch
 from threefold.protect.leader.voters import Voters

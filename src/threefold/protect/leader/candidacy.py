@@ -28,7 +28,7 @@ Changes that are not on two stores yet, or only in the spool, belong to the part
 receives nothing from the primary, brings them to two stores first.
 
 **A catch-up** fences like a switch, but leaves its order in slot 0 (catch_up_fence.py). The check for it, in
-admission.py, follows the take-over for the same reason as the check of the site.
+heir_admission.py, follows the take-over for the same reason as the check of the site.
 
 **A recovered server** replaces production by a succession. production_gate.py reads the chain after the take-over, and
 extends it before slot 0.
@@ -47,10 +47,10 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_no, segment_start
 from threefold.postgres.wal.timeline import begins_at, fork_point, parse_history
-from threefold.protect.leader.admission import Admission
-from threefold.protect.leader.comparison import LogComparison, compare, history_file, same_lineage, wal_of_primary
 from threefold.protect.leader.continuity import LogContinuation, NewPart
-from threefold.protect.leader.deployment import LeaderContext
+from threefold.protect.leader.heir_admission import Admission
+from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.leader.log_comparison import LogComparison, compare, history_file, same_lineage, wal_of_primary
 from threefold.protect.leader.log_init import Log, revoke
 from threefold.protect.leader.production_gate import ComparedLog, ProductionGate
 from threefold.protect.primary.active_site import ActiveSite, ReadActiveSite, SiteChangedError

@@ -25,8 +25,8 @@ from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_no, segment_start
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.leader.comparison import HeldBack
-from threefold.protect.leader.replica import Replica, check_history, check_system
+from threefold.protect.leader.log_comparison import HeldBack
+from threefold.protect.leader.replica_rules import Replica, check_history, check_system
 from threefold.protect.primary.active_site import ReadActiveSite
 from threefold.protect.reports.rollbacks import read_voters
 from threefold.storage.quorum.announcements import newest_announcement
@@ -192,7 +192,7 @@ class _Fence:
             replay_to = await self._check(extent)
             _check_not_overtaken(replica, before.found, extent.found)
         except (Refused, Unavailable):
-            # The fenced leader waits for this epoch's slot 0 before it leads again (admission.py).
+            # The fenced leader waits for this epoch's slot 0 before it leads again (heir_admission.py).
             await self._driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
             raise
         ready = replica.replayed >= replay_to

@@ -11,7 +11,7 @@ complete record that the log has. There are two cases:
 
 The primary also needs to have the WAL that follows. Otherwise a new part of the log begins (quorum/parts.py), which
 needs a new snapshot; everything in the log stays recoverable. Another database system is refused, unless an operator
-has accepted it (comparison.py).
+has accepted it (log_comparison.py).
 
 Timeline numbers do not fence: two servers may both create timeline 2. So a timeline is compared together with the
 history file that the stores keep.

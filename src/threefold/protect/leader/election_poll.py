@@ -12,8 +12,8 @@ import psutil
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.hosts import has_several
 from threefold.postgres.sql import SqlLink, read_only_session
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.protect.reports import leader_beacon

@@ -15,8 +15,8 @@ from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine.resources import is_memory_short
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.group_commit import Gathering
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.spool_manager import SpoolManager
 from threefold.protect.leader.stream import Stream

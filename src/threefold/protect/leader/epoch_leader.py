@@ -12,11 +12,11 @@ from collections.abc import Callable, Coroutine
 
 from threefold.kernel.errors import Fenced, ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.leader.background import background_tasks
+from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.leader.beacon_writer import LeaderBeacon
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import Epoch, NewEpochError
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.primary_watch import PrimaryWatch
 from threefold.protect.leader.spool_manager import SpoolManager

@@ -27,8 +27,8 @@ from functools import partial
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.machine.resources import is_memory_short
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.fill_files import JOURNAL, slot_copy
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.storage.kinds import Care, has_key_form, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in

@@ -19,8 +19,8 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.common_records import end_of_common_records
 from threefold.postgres.wal.layout import PAGE_BYTES
 from threefold.postgres.wal.timed_records import timed_records
-from threefold.protect.leader.comparison import wal_of_primary
-from threefold.protect.leader.deployment import LeaderContext
+from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.leader.log_comparison import wal_of_primary
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.storage.quorum.parts import line_of

@@ -19,15 +19,15 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.host_choice import Superseded
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
-from threefold.protect.leader.admission import Admission, Barred, BarredBeacon, wait_for_catch_up
 from threefold.protect.leader.candidacy import Candidate, Leadership
-from threefold.protect.leader.comparison import FormerSystem, LogComparison
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import Contender, TakeoverTimeouts
 from threefold.protect.leader.election_poll import ElectionOutcome, wait_for_leadership
 from threefold.protect.leader.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.epoch_leader import Leader
 from threefold.protect.leader.fork_notice import ForkNotice
+from threefold.protect.leader.heir_admission import Admission, Barred, BarredBeacon, wait_for_catch_up
+from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.leader.log_comparison import FormerSystem, LogComparison
 from threefold.protect.leader.log_init import Log, NewLog, open_or_create_log
 from threefold.protect.leader.part_snapshot import PartSnapshot, report_new_part
 from threefold.protect.leader.primary_connector import PrimaryConnector

@@ -12,8 +12,8 @@ from threefold.postgres.host_choice import FormerPrimary, Superseded
 from threefold.postgres.hosts import asks_for_standby, has_several, next_primary_dsn, primary_dsn, unless_superseded
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
-from threefold.protect.leader.comparison import HeldBack
-from threefold.protect.leader.deployment import LeaderContext
+from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.leader.log_comparison import HeldBack
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import read_leader
 

@@ -15,8 +15,14 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
 from threefold.protect.leader.continuity import other_system
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import SESSION, Judgement, find_successor, judge_primary, too_few_stores
 from threefold.protect.production.open_fork import OpenFork
+from threefold.protect.production.primary_judgement import (
+    SESSION,
+    Judgement,
+    find_successor,
+    judge_primary,
+    too_few_stores,
+)
 from threefold.protect.production.server_marks import ServerMarks
 from threefold.protect.production.standing import ProductionRole, Standing, advice, explanation, is_chosen
 from threefold.protect.production.stored_fork import StoredFork

@@ -11,11 +11,11 @@ from dataclasses import dataclass, replace
 
 from threefold.kernel.errors import Fenced, ThreefoldError, Unavailable
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.protect.leader.deployment import LeaderContext
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import Judgement, keeps_marks
 from threefold.protect.production.life import life_of
+from threefold.protect.production.primary_judgement import Judgement, keeps_marks
 from threefold.protect.production.server_marks import ServerMarks
 from threefold.protect.production.standing import (
     DescribedServer,

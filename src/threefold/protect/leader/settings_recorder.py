@@ -3,7 +3,7 @@
 The WAL does not contain them, so a recovery would otherwise have those of the snapshot
 (recover/server_settings/recorded_settings.py). The recorder has its own task and connections, and no commit waits for
 it. It reads the stores once in an epoch; after that it sends requests only when the primary has loaded its
-configuration again. Prune deletes the documents that no snapshot needs (upkeep/prune/wal_needs.py).
+configuration again. Prune deletes the documents that no snapshot needs (upkeep/prune/replay_needs.py).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
 from threefold.postgres.hosts import primary_dsn
-from threefold.protect.snapshot.server_record import observe_configuration, with_needs
+from threefold.protect.snapshot.server_configuration import observe_configuration, with_needs
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.vault.server_record import DocumentName, ServerRecord, from_document, to_document

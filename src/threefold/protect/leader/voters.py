@@ -18,10 +18,10 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.start_order import after_starts
 from threefold.protect.leader.candidacy import Leadership
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import WAITING_S, Epoch, MembershipChangeError, NewEpochError
 from threefold.protect.leader.fill import fill_voter
 from threefold.protect.leader.fill_pruned import remove_pruned
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log, admit, revoke
 from threefold.protect.leader.store_replacement import JoiningStore
 from threefold.protect.reports.leader_beacon import StoreLine

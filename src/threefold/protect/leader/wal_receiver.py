@@ -18,10 +18,10 @@ from threefold.postgres.replication.primary_shutdown import unless_blocking_shut
 from threefold.postgres.replication.slots import end_stream, invalidated, is_running_out
 from threefold.postgres.server_errors import MissingFile, SlotInUse, UnusableSlot
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.leader.comparison import part_for_successor, wal_of_primary
 from threefold.protect.leader.continuity import still_sends
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.epoch import Epoch, NewEpochError
+from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.leader.log_comparison import part_for_successor, wal_of_primary
 from threefold.protect.leader.primary_connector import RECONNECT_S, PrimaryConnector
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.storage.quorum.history import heirs_of, wal_of

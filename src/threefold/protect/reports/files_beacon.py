@@ -71,7 +71,7 @@ class SetStatus:
     - ``store_seconds`` is the longest measured time from a recent change until it was stored.
     - ``accepted`` has the gaps that the settings accept. ``notes`` has advice, and why a lookup of rows has failed; a
       note changes no state.
-    - The next agent continues with ``missing_files`` and ``lookup_fails_since`` (rows/findings.py).
+    - The next agent continues with ``missing_files`` and ``lookup_fails_since`` (protect/files/rows/row_findings.py).
     """
 
     name: str

@@ -1,15 +1,15 @@
 """`threefold snapshot`: takes a base backup, whole or only its changed blocks, and stores it in the vault.
 
-Begin with run.py, which has the steps and says why their order is safe. It reads the primary or a standby through
-server_link.py. parent.py decides whether only the changes since an earlier snapshot are read, and server_link.py
-refuses a backup that would be incomplete.
+Begin with take_snapshot.py, which has the steps and says why their order is safe. It reads the primary or a standby
+through server_link.py. parent.py decides whether only the changes since an earlier snapshot are read, and
+server_link.py refuses a backup that would be incomplete.
 
 The data then passes through three modules. tar.py splits the stream into files, changed_blocks.py turns the changed
-blocks of an incremental backup into chunks and patches, and packing.py makes chunks and packs and uploads them.
-packing.py applies the user's rates, and storage/line keeps the uploads from delaying commits.
+blocks of an incremental backup into chunks and patches, and snapshot_packer.py makes chunks and packs and uploads them.
+snapshot_packer.py applies the user's rates, and storage/line keeps the uploads from delaying commits.
 
 At the end, backup_manifest.py checks that every file arrived unchanged, and damaged_pages.py records wrong page
 checksums. settled.py waits until the snapshot's WAL is on two stores. The manifest (storage/vault/manifest.py) is
-written last, with the server's configuration from server_record.py. needed_log.py lets the vault check that no prune
-has deleted that WAL.
+written last, with the server's configuration from server_configuration.py. needed_log.py lets the vault check that no
+prune has deleted that WAL.
 """

@@ -80,7 +80,7 @@ class ChangedBlocks:
         self._cutter: _PieceCutter | None = None
 
     def filter(self, prefix: str, items: Iterable[Item]) -> Iterator[Item]:
-        """Take the next items of a tar archive, and yield the items that the intake (packing.py) is to store.
+        """Take the next items of a tar archive, and yield the items that the intake (snapshot_packer.py) is to store.
 
         Whole files pass through, and incremental files are replaced by their pieces. ``prefix`` is the archive's folder
         within the data folder. Raises Damaged.

@@ -16,9 +16,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.output.progress import Progress
 from threefold.protect.files.reporting.retired import retired_sets
-from threefold.protect.files.restoring.doubts import gap_notes
-from threefold.protect.files.restoring.restore import Existing, restore_files
-from threefold.protect.files.restoring.result import PathTally, unstored_lines
+from threefold.protect.files.restoring.files_doubts import gap_notes
+from threefold.protect.files.restoring.files_restore import Existing, restore_files
+from threefold.protect.files.restoring.restore_result import PathTally, unstored_lines
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why

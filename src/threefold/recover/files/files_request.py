@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.protect.files.restoring.doubts import Doubts
-from threefold.protect.files.restoring.restore import Restored
+from threefold.protect.files.restoring.files_doubts import Doubts
+from threefold.protect.files.restoring.files_restore import Restored
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.plan.targets import Target

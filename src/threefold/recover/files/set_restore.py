@@ -37,13 +37,13 @@ from threefold.protect.files.later import bringing as later_restore
 from threefold.protect.files.later.placing import can_place_in
 from threefold.protect.files.later.record import RecordWriter, State, read_state, remove_record
 from threefold.protect.files.reporting.retired import began_us, retired_sets
-from threefold.protect.files.restoring.doubts import doubts_of
+from threefold.protect.files.restoring.files_doubts import doubts_of
+from threefold.protect.files.restoring.files_restore import Existing, Restored, restore_files
 from threefold.protect.files.restoring.in_place import stored_as_folders
 from threefold.protect.files.restoring.parents import guessed_parent_notes, is_recorded
-from threefold.protect.files.restoring.restore import Existing, Restored, restore_files
-from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.sources.file_source import excluding
+from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.sources.mounts import ends_with_container, is_volume, mounted_within
-from threefold.protect.files.sources.source import excluding
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors

@@ -22,7 +22,7 @@ from threefold.kernel.output.words import plural
 from threefold.postgres.server.data_folders import set_writable
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.files.restoring.result import PathTally
+from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.recover.folder.destination import Destination, existing_parent
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.plan.recovery_log import OpenLog

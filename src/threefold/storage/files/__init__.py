@@ -1,8 +1,8 @@
 """The application's files in the stores: versions, their journal and manifests (docs/reference/format-files.md).
 
-A *set* is a protected folder, file or bucket. The files agent (protect/files/storing/agent.py) stores a *version* of a
-path whenever it changes, in an *entry* of the set's *journal*. Each start of an agent is a *run* of that journal. From
-time to time, a *manifest* replaces the journal so far.
+A *set* is a protected folder, file or bucket. The files agent (protect/files/storing/files_agent.py) stores a *version*
+of a path whenever it changes, in an *entry* of the set's *journal*. Each start of an agent is a *run* of that journal.
+From time to time, a *manifest* replaces the journal so far.
 
 **The format.** object_keys.py lists the objects, version.py defines a version (with attributes.py), and objects.py the
 entries and manifests (with objects.py). set_stores.py reads and creates these objects on two of three stores.
@@ -13,7 +13,7 @@ puts their content into packs.
 **Restoring a file.** catalogue.py loads the newest manifest and, with journal.py, the entries after it, into a
 temporary database (version_table.py, or version_table.py for the agent). choice.py decides which version of each path
 belongs to a recovery's target, and explains why that keeps the promise. choice.py encodes such a target.
-chunk_opener.py verifies the content, and protect/files/restoring/restore.py writes it.
+chunk_opener.py verifies the content, and protect/files/restoring/files_restore.py writes it.
 
 **Upkeep.** compaction.py writes a new manifest, and decides what prune may delete.
 """

@@ -4,7 +4,7 @@
 
 The object key is the associated data, so a copy under another name is rejected. document_procedures.py has the safety
 argument. Scrub, repair, filling and the replacement of a store treat documents like the log. Prune removes only
-outdated settings of the primary (upkeep/prune/wal_needs.py).
+outdated settings of the primary (upkeep/prune/replay_needs.py).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ have the changed blocks of a file (patches.py), the server's settings (server_re
 
 **Writing and reading.** chunk_store.py has `Vault`, which lists the snapshots, publishes a manifest, and reads chunks
 for a recovery. uploads.py brings each object to two stores, presence.py finds out which stores have one, and
-pack.py joins adjacent chunks into one request. protect/snapshot/run.py takes a snapshot with these.
+pack.py joins adjacent chunks into one request. protect/snapshot/take_snapshot.py takes a snapshot with these.
 uploads.py keeps the copies that outlast their writer's wait.
 postgres_manifest.py writes PostgreSQL's own backup manifest for a snapshot.
 

@@ -11,7 +11,7 @@ from threefold.protect.reports.lost_data import OTHER, Damage, read_integrity, r
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.lost_data.evidence import of_scrub
-from threefold.upkeep.lost_data.review import ConfiguredSet, review
+from threefold.upkeep.lost_data.loss_review import ConfiguredSet, review
 from threefold.upkeep.scrub.scrub import Scrub
 from threefold.upkeep.scrub.spot_check import SpotCheck, SpotReport
 

@@ -10,7 +10,7 @@ from threefold.protect.reports.lost_data import DATABASE, FILES, INTACT, OTHER, 
 from threefold.recover.verify_stored import VerifyReport, store_of
 from threefold.storage.quorum.object_keys import EPOCHS, LOG, WAL
 from threefold.storage.vault import manifest, pack
-from threefold.upkeep.lost_data.review import LossEvidence
+from threefold.upkeep.lost_data.loss_review import LossEvidence
 from threefold.upkeep.scrub.scrub import ScrubReport
 
 # A bad copy of these is no fault: a claim, seal or step of a switch still works, and an entry is soon replaced.

@@ -3,7 +3,7 @@
 A pin and a prune can run at the same time. The pin goes to two stores, *then* the delete intents are read, and then the
 snapshot's objects are queried. Prune writes its intent, *then* lists the pins. So either prune finds the pin, or the
 pin finds the intent or the missing objects, and is withdrawn (vault/delete_intents.py has the argument). The versions
-of files stay for as long as the snapshot's manifest does (file_sets.py).
+of files stay for as long as the snapshot's manifest does (pruned_sets.py).
 
 Two pins with one name meet in the same way: each is written before the others are listed.
 """

@@ -9,7 +9,7 @@ Objects under a retention lock stay until the lock ends, and so does everything 
 before the intent is written; the mark of a locked object stays for a later run.
 
 Between the two phases, the run repacks packs that hold few live bytes (sparse.py, repack.py), so that the old packs can
-be deleted too. For the same reason it compacts the application's files (file_sets.py).
+be deleted too. For the same reason it compacts the application's files (pruned_sets.py).
 
 Nothing is deleted on a store whose listing is incomplete. At least two stores must list completely. On each store
 manifests are deleted first, and packs and segments only when the store no longer lists the deleted manifests: a store
@@ -47,15 +47,15 @@ from threefold.storage.vault.delete_intents import Mark, Marks, encode, read_mar
 from threefold.storage.vault.manifest import snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.storage.vault.stored_copy_records import sealed_record
-from threefold.upkeep.prune.file_sets import PrunedSet, by_set, horizon_of
 from threefold.upkeep.prune.full_stores import Rooms, announce
-from threefold.upkeep.prune.listing import union
 from threefold.upkeep.prune.mark_times import MarkTimes
+from threefold.upkeep.prune.merged_listing import union
 from threefold.upkeep.prune.pinning import keep_barriers
+from threefold.upkeep.prune.pruned_sets import PrunedSet, by_set, horizon_of
 from threefold.upkeep.prune.reachability import FORK_BYTES, PruneSurvey, deletable_now, gap_ends_after
 from threefold.upkeep.prune.repack import Repack, RepackReport
 from threefold.upkeep.prune.sparse import Thresholds, plan_repack
-from threefold.upkeep.prune.survey import PREFIXES, Surveyor, SurveyResult, manifest_bytes, total_bytes, uniform_sizes
+from threefold.upkeep.prune.surveyor import PREFIXES, Surveyor, SurveyResult, manifest_bytes, total_bytes, uniform_sizes
 
 # Keys per delete request. The intent is checked before each batch, and some stores delete the keys one by one, so this
 # bounds how long after the check a delete can happen.

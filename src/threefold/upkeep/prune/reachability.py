@@ -23,8 +23,8 @@ An old copy or a pinned snapshot needs only the log up to its own stop (vault/co
   may also need earlier log: it is less than one WAL record before the end of the log, and so less than `FORK_BYTES`.
   An earlier part of the log that has only old copies keeps its last segments, without which it cannot be opened.
 - *Records* of removed pins, and of gaps that a later record includes.
-- *Objects of the application's files* that a newer manifest of their set replaces (file_sets.py).
-- *Documents with the primary's settings* that a later one had replaced before each stored snapshot (wal_needs.py).
+- *Objects of the application's files* that a newer manifest of their set replaces (pruned_sets.py).
+- *Documents with the primary's settings* that a later one had replaced before each stored snapshot (replay_needs.py).
 
 A part of the log with an undecided loss (protect/reports/lost_commits.py) keeps its snapshots, and so its log and its
 files. If it has no snapshot, the last part before it that has one stays: that is the last state of its history that can
@@ -58,7 +58,7 @@ from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.pack import pack_key
 from threefold.storage.vault.retention import RetentionPolicy, kept, window_begin, with_log
 from threefold.storage.vault.revisions import by_original, original
-from threefold.upkeep.prune.wal_needs import WalNeeds, ends_by_part, first_needed_lsns, unneeded_settings
+from threefold.upkeep.prune.replay_needs import WalNeeds, ends_by_part, first_needed_lsns, unneeded_settings
 
 FORK_BYTES: Final = 2**30  # more than the largest WAL record: 1020 MiB (PostgreSQL: XLogRecordMaxSize)
 _FOR_LOSS: Final = "for a loss that is not accepted yet"

@@ -36,8 +36,8 @@ from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
-from threefold.upkeep.prune.listing import union
-from threefold.upkeep.prune.survey import Surveyor
+from threefold.upkeep.prune.merged_listing import union
+from threefold.upkeep.prune.surveyor import Surveyor
 
 MANIFESTS: Final = "snapshots"
 _REPLACED_DOCUMENTS: Final = (f"{DOCUMENTS}/plans/current-", f"{DOCUMENTS}/plans/link-")  # the last of each is needed

@@ -13,7 +13,7 @@ from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore, Unknown
-from threefold.upkeep.prune.listing import StoreListing, holdings
+from threefold.upkeep.prune.merged_listing import StoreListing, holdings
 from threefold.upkeep.scrub.score import Score, Tally, scores
 from threefold.upkeep.scrub.scrub_record import ScrubRecord, read_record
 

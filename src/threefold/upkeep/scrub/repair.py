@@ -38,7 +38,7 @@ from threefold.storage.stores.copies import create_in_background
 from threefold.storage.stores.store import ABSENT, Gone, Locked, ObjectStore, Unknown, Unreadable, list_keys
 from threefold.storage.terms import BUNDLE_PERIOD_S
 from threefold.storage.verification import verify_object
-from threefold.upkeep.prune.listing import ListedCopies
+from threefold.upkeep.prune.merged_listing import ListedCopies
 from threefold.upkeep.scrub.repair_plan import (
     CopyState,
     LogFacts,

@@ -45,9 +45,9 @@ from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.stored_copy_records import read_copy_records
-from threefold.upkeep.prune.file_sets import NeededFiles
-from threefold.upkeep.prune.listing import ListedCopies, holdings, union
-from threefold.upkeep.prune.wal_needs import WalNeeds
+from threefold.upkeep.prune.merged_listing import ListedCopies, holdings, union
+from threefold.upkeep.prune.pruned_sets import NeededFiles
+from threefold.upkeep.prune.replay_needs import WalNeeds
 from threefold.upkeep.scrub.lost_objects import RecoveryPoint, newest_point
 from threefold.upkeep.scrub.repair import NO_SOURCE, Defect, Repairer
 from threefold.upkeep.scrub.repair_plan import IN_A_SEGMENT, LogFacts, position_of, prefix_of

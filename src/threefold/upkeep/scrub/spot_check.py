@@ -33,7 +33,7 @@ from threefold.storage.quorum.objects import HEADER_BYTES, Codec, claimed_log
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, digest_of
 from threefold.storage.vault import manifest, pack
 from threefold.storage.verification import verify_object
-from threefold.upkeep.prune.listing import ListedCopies, union
+from threefold.upkeep.prune.merged_listing import ListedCopies, union
 from threefold.upkeep.scrub.repair_plan import FILES_SEAL_BYTES, is_file_slot, prefix_of
 
 _FILE_PACKS: Final = f"{FILES}/{file_keys.PACKS}"

@@ -33,8 +33,8 @@ from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_w
 from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
-from threefold.upkeep.upgrade.rules import RunningCluster, Situation, StoredCluster
 from threefold.upkeep.upgrade.steps import KEPT_SETTINGS
+from threefold.upkeep.upgrade.upgrade_rules import RunningCluster, Situation, StoredCluster
 
 _COPY_TIMEOUT_S: Final = 5.0
 

@@ -11,7 +11,7 @@ from typing import Final
 from threefold.kernel.features import Feature
 from threefold.kernel.version import is_newer, is_same
 from threefold.protect.registry.known_processes import COMMANDS, EARLIER_BUILDS, KnownProcess
-from threefold.upkeep.upgrade.rules import RunningCluster, Situation, Stage
+from threefold.upkeep.upgrade.upgrade_rules import RunningCluster, Situation, Stage
 
 # Any order is safe. In this one, readers come before the leader, and commits wait only at the end.
 _ORDER: Final = {"sentinel": 1, "standby": 2, "files": 3, "protect": 4}

@@ -16,13 +16,13 @@ from tests.system.simulation.production.stores import KEYRING, LONGEST_DELAY_S
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.protect.leader.draas_server import _TAKEOVER_TIMEOUTS, _WAITING_TAKEOVER_TIMEOUTS
 from threefold.protect.leader.election import Contender
 from threefold.protect.leader.election_poll import ElectionOutcome, wait_for_leadership
 from threefold.protect.leader.production_gate import NotProduction, ProductionGate
-from threefold.protect.leader.run import _TAKEOVER_TIMEOUTS, _WAITING_TAKEOVER_TIMEOUTS
 from threefold.protect.primary.active_site import ActiveSite
 from threefold.protect.primary.commit_wait import CommitReport
-from threefold.protect.production.judgement import Judgement
+from threefold.protect.production.primary_judgement import Judgement
 from threefold.protect.production.standing import ProductionRole
 from threefold.protect.reports.leader_beacon import PERIOD_S, LeaderStatus, read_leader, write_leader
 from threefold.storage.quorum.object_keys import epoch_key

@@ -18,7 +18,7 @@ from threefold.postgres.replication.connection import ReplicationLink, SystemIde
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.leader import election_poll, production_gate
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production import judgement
+from threefold.protect.production import primary_judgement
 from threefold.protect.production.origin import RecoveryOrigin, server_of
 
 SYSTEM = 7
@@ -161,4 +161,4 @@ def redirect_connections(patches: pytest.MonkeyPatch, machines: Mapping[str, Mac
     patches.setattr(production_gate, "keeps_marks", keeps_marks)
     patches.setattr(ReplicationLink, "connect", connect)
     patches.setattr(election_poll, "read_only_session", session)
-    patches.setattr(judgement, "read_only_session", session)
+    patches.setattr(primary_judgement, "read_only_session", session)

@@ -20,8 +20,8 @@ from tests.system.simulation.production.standbys import ask_files_agent, ask_gua
 from tests.system.simulation.production.stores import KEYRING, Line, Stores
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.production_choice import choose_as_production
-from threefold.protect.production.judgement import judge_primary
 from threefold.protect.production.origin import RecoveryOrigin
+from threefold.protect.production.primary_judgement import judge_primary
 from threefold.protect.reports.leader_beacon import read_leader, sequence
 from threefold.recover.point.origin_reading import read_chain
 

@@ -18,7 +18,7 @@ from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.output.words import duration, exact_duration, plural, size
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.protect.files.restoring import browse
-from threefold.protect.files.restoring.doubts import doubts_of
+from threefold.protect.files.restoring.files_doubts import doubts_of
 from threefold.protect.files.wiring.referenced_sets import live_root_of
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Why

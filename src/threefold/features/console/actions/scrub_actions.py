@@ -17,7 +17,7 @@ from threefold.features.drill.reports.report_words import money
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
 from threefold.kernel.output.words import duration, plural, size
 from threefold.settings.sections.sections import Settings
-from threefold.upkeep.prune.listing import StoreListing
+from threefold.upkeep.prune.merged_listing import StoreListing
 
 _NO_LIMIT: Final = "none"
 _RATES: Final = {"20MB/s": 20e6, "100MB/s": 100e6, _NO_LIMIT: inf}  # the first is the default

@@ -25,9 +25,9 @@ from threefold.postgres.replication.connection import ReplicationLink, SystemIde
 from threefold.postgres.wal.layout import parse_size
 from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.wal.timeline import parse_history
-from threefold.protect.leader.comparison import wal_of_primary
+from threefold.protect.leader.log_comparison import wal_of_primary
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.judgement import SESSION
+from threefold.protect.production.primary_judgement import SESSION
 from threefold.protect.production.succession import Succession
 from threefold.protect.reports.lost_commits import LossCount
 from threefold.recover.plan.recovery_log import OpenLog, opened_log

@@ -26,9 +26,8 @@ from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavaila
 from threefold.kernel.output.progress import Progress
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of
 from threefold.protect.files.restoring.browse import entries
+from threefold.protect.files.restoring.files_restore import restore_files
 from threefold.protect.files.restoring.in_place import live_root, version_at, with_folders
-from threefold.protect.files.restoring.restore import restore_files
-from threefold.protect.files.rows.queries import has_tables
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.rows.references import (
     Reference,
@@ -38,7 +37,8 @@ from threefold.protect.files.rows.references import (
     normalised,
     read_only,
 )
-from threefold.protect.files.sources.folder import followed_folders
+from threefold.protect.files.rows.row_queries import has_tables
+from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment, as_tree
 from threefold.storage.files.version import Kind, Version, shown

@@ -32,7 +32,7 @@ from threefold.protect.files.rows.references import (
     normalised,
     read_only,
 )
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.sources.file_source import excluding
 
 _SAMPLE_ROWS: Final = 200
 _TIMEOUT_S: Final = 12

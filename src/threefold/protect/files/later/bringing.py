@@ -30,15 +30,15 @@ from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural
 from threefold.protect.files.later.placing import Placer, staged_name, staging_lost
 from threefold.protect.files.later.record import OPEN_FOLDER, PathMark, RecordWriter, State
-from threefold.protect.files.restoring.attributes import OwnerMapping, OwnerRule, default_rule
-from threefold.protect.files.restoring.disk import Folders, status_of
-from threefold.protect.files.restoring.restore import Existing, restore_files, sync_files
-from threefold.protect.files.restoring.result import PathTally, Restored
-from threefold.protect.files.restoring.room import free_bytes
+from threefold.protect.files.restoring.files_restore import Existing, restore_files, sync_files
+from threefold.protect.files.restoring.restore_result import PathTally, Restored
+from threefold.protect.files.restoring.restore_room import free_bytes
 from threefold.protect.files.restoring.sweep import entries_below
-from threefold.protect.files.sources.changes import ancestors
+from threefold.protect.files.restoring.target_attributes import OwnerMapping, OwnerRule, default_rule
+from threefold.protect.files.restoring.target_disk import Folders, status_of
+from threefold.protect.files.sources.file_source import LATER_STAGING, excluding
 from threefold.protect.files.sources.holes import FileNamer, space_of
-from threefold.protect.files.sources.source import LATER_STAGING, excluding
+from threefold.protect.files.sources.path_changes import ancestors
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
 from threefold.storage.files.version import Flag, Kind, Version, decode, encode, is_safe

@@ -23,10 +23,10 @@ from typing import Final
 
 from threefold.kernel.errors import Unavailable
 from threefold.protect.files.later.record import OPEN_FOLDER, PathMark, RecordWriter, State, fingerprint, staged_mark
-from threefold.protect.files.restoring import disk
-from threefold.protect.files.restoring.attributes import AttributeWriter, OwnerMapping
-from threefold.protect.files.restoring.result import PathTally, Restored
-from threefold.protect.files.sources.source import LATER_STAGING
+from threefold.protect.files.restoring import target_disk
+from threefold.protect.files.restoring.restore_result import PathTally, Restored
+from threefold.protect.files.restoring.target_attributes import AttributeWriter, OwnerMapping
+from threefold.protect.files.sources.file_source import LATER_STAGING
 from threefold.storage.files.version import Version
 
 _NEW_FOLDER: Final = b"folder"  # in the staging folder
@@ -112,7 +112,7 @@ class Placer:
 
         A file there with a second name has had its place: `_move` was interrupted between its two steps.
         """
-        found = disk.status_of(self._staging, staged_name(path))
+        found = target_disk.status_of(self._staging, staged_name(path))
         return found is not None and found.st_nlink == 1
 
     def unstaged(self, batch: Sequence[Version]) -> list[Version]:
@@ -151,7 +151,7 @@ class Placer:
 
     def finish_folder(self, version: Version) -> None:
         """Take away the rights that a read-only folder needed for its files, unless its mode has changed since."""
-        with suppress(OSError), disk.Folders(self._record.top) as folders:
+        with suppress(OSError), target_disk.Folders(self._record.top) as folders:
             if stat.S_IMODE(os.fstat(folder := folders.open(version.path)).st_mode) == version.mode | stat.S_IRWXU:
                 os.fchmod(folder, version.mode)
 
@@ -185,14 +185,14 @@ class Placer:
         A file that arrives unchanged also gets its `fingerprint`, so that the agent need not read it. Raises
         `staging_lost` if the staged file is gone.
         """
-        if (written := disk.status_of(self._staging, staged_name(version.path))) is None:
+        if (written := target_disk.status_of(self._staging, staged_name(version.path))) is None:
             self.forget_staged()
             raise staging_lost()
         parent, _, name = version.path.rpartition(b"/")
         folder = self._open_folder(parent)
         try:
             _move(self._staging, staged_name(version.path), folder, name)
-            found = disk.status_of(folder, name)
+            found = target_disk.status_of(folder, name)
         except FileExistsError:
             self.leave_to_application(version.path)
             return
@@ -248,11 +248,11 @@ class Placer:
         """Create a folder that has its owner and mode when it appears, so that the application can write to it."""
         with suppress(FileExistsError):
             os.mkdir(_NEW_FOLDER, 0o700, dir_fd=self._staging)
-        with disk.Folders(self._staging) as folders:
+        with target_disk.Folders(self._staging) as folders:
             self._apply_attributes(folders.open(_NEW_FOLDER), path)
-        if not disk.rename_without_replacing(self._staging, _NEW_FOLDER, parent, name):
+        if not target_disk.rename_without_replacing(self._staging, _NEW_FOLDER, parent, name):
             os.mkdir(name, 0o700, dir_fd=parent)
-            with disk.Folders(parent) as folders:
+            with target_disk.Folders(parent) as folders:
                 self._apply_attributes(folders.open(name), path)
 
     def _apply_attributes(self, folder: int, path: bytes) -> None:
@@ -271,6 +271,6 @@ def _move(source: int, staged: bytes, folder: int, name: bytes) -> None:
 
     A file system without such a rename, as NFS, needs two steps: a link and an unlink.
     """
-    if not disk.rename_without_replacing(source, staged, folder, name):
+    if not target_disk.rename_without_replacing(source, staged, folder, name):
         os.link(staged, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
         os.unlink(staged, dir_fd=source)

@@ -26,8 +26,8 @@ from typing import Final
 from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.disk.file_lock import try_lock, wait_for_lock
 from threefold.kernel.errors import Refused
-from threefold.protect.files.restoring import disk
-from threefold.protect.files.sources.source import LATER_RECORD, LATER_STAGING
+from threefold.protect.files.restoring import target_disk
+from threefold.protect.files.sources.file_source import LATER_RECORD, LATER_STAGING
 from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.storage.files.version import Version
 from threefold.storage.files.version_table import Scratch
@@ -195,7 +195,11 @@ def read_state(root: Path) -> State | None:
 
 def read_marks(root: Path) -> PathMarks:
     """Open the marks of the restore in a set's root. The caller closes them. An unreadable record has none."""
-    with suppress(OSError), _opened_record(root) as folder, disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened:
+    with (
+        suppress(OSError),
+        _opened_record(root) as folder,
+        target_disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened,
+    ):
         return PathMarks(os.dup(opened[0]))
     return PathMarks(None)
 
@@ -205,7 +209,11 @@ def restore_left(root: Path) -> RestoreLeft | None:
     if (state := read_state(root)) is None:
         return None
     left = RestoreLeft(False, state.files, state.bytes)
-    with suppress(OSError), _opened_record(root) as folder, disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened:
+    with (
+        suppress(OSError),
+        _opened_record(root) as folder,
+        target_disk.opened_file(folder, _MARKS, os.O_RDONLY) as opened,
+    ):
         if not try_lock(opened[0], shared=True):
             left = replace(left, running=True)
         if os.fstat(folder).st_uid in {0, os.geteuid()}:  # another user must not choose a command for this one
@@ -219,10 +227,10 @@ def remove_record(root: Path) -> None:
         return
     top = os.open(root, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        disk.remove(top, LATER_STAGING)
+        target_disk.remove(top, LATER_STAGING)
         with suppress(FileNotFoundError, NotADirectoryError), _opened_record(root) as folder:
             os.unlink(_STATE, dir_fd=folder)  # first, because a state without its marks says that nothing is placed
-        disk.remove(top, LATER_RECORD)
+        target_disk.remove(top, LATER_RECORD)
         os.fsync(top)
     finally:
         os.close(top)
@@ -241,7 +249,7 @@ def _opened_record(root: Path) -> Iterator[int]:
 def _read_state(folder: int) -> State | None:
     """Read the state from the record's open folder. Returns None without the file, and an empty state if invalid."""
     try:
-        with disk.opened_file(folder, _STATE, os.O_RDONLY) as (descriptor, _):
+        with target_disk.opened_file(folder, _STATE, os.O_RDONLY) as (descriptor, _):
             state = State(**known_fields(State, json.loads(os.read(descriptor, _READ_BYTES))))
     except FileNotFoundError:
         return None

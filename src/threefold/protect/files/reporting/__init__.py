@@ -1,6 +1,6 @@
 """Says what is not protected of a set, for `threefold status` and for a later recovery.
 
-condition.py has what the agent has observed, and gaps.py puts that into words. condition.py recognises files that
-change all the time, and retired.py sets that are no longer protected. line_figures.py says how much has yet to cross a
-full uplink.
+set_observations.py has what the agent has observed, and gaps.py puts that into words. set_observations.py recognises
+files that change all the time, and retired.py sets that are no longer protected. line_figures.py says how much has yet
+to cross a full uplink.
 """

@@ -35,7 +35,7 @@ _PROBLEMS: Final = {
 
 
 class Missing(NamedTuple):
-    """A place of the set whose missing files are kept in the stores instead of being deleted (absence.py).
+    """A place of the set whose missing files are kept in the stores instead of being deleted (absent_files.py).
 
     ``files`` counts them, ``first`` is one of them, and ``since_us`` is the start of the hold. ``is_absent`` says that
     nothing at all is at the place's path.
@@ -61,7 +61,7 @@ class ObservedSet:
     """The facts about a set from which its gaps are derived.
 
     ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
-    first write. ``deferred`` and ``awaited_busy`` are the busy files (condition.py).
+    first write. ``deferred`` and ``awaited_busy`` are the busy files (set_observations.py).
     """
 
     volumes: tuple[Volume, ...] = ()

@@ -24,12 +24,12 @@ from typing import Final, TypeVar
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.output.progress import Progress
-from threefold.protect.files.restoring.result import PathTally, Restored
+from threefold.protect.files.restoring.restore_result import PathTally, Restored
 from threefold.protect.files.restoring.small_files import RestoreWorkers
 from threefold.protect.files.restoring.work_list import Read, RestorePiece, WorkList
 from threefold.protect.files.restoring.writer import TargetWriter
-from threefold.protect.files.sources.changes import ancestors
 from threefold.protect.files.sources.mounts import mounted_within
+from threefold.protect.files.sources.path_changes import ancestors
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Why
 from threefold.storage.files.chunk_opener import Content

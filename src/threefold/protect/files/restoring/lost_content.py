@@ -10,7 +10,7 @@ from itertools import pairwise
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
-from threefold.protect.files.restoring.result import PathTally
+from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.protect.reports.lost_data import INTACT, Damage, Gone
 from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue

@@ -11,12 +11,12 @@ import stat
 from collections.abc import Sequence
 from pathlib import Path
 
-from threefold.protect.files.restoring.attributes import AttributeWriter, OwnerMapping, TargetAttributes
-from threefold.protect.files.restoring.disk import Folders, opened_parent
-from threefold.protect.files.restoring.result import Restored
+from threefold.protect.files.restoring.restore_result import Restored
+from threefold.protect.files.restoring.target_attributes import AttributeWriter, OwnerMapping, TargetAttributes
+from threefold.protect.files.restoring.target_disk import Folders, opened_parent
 from threefold.protect.files.sources import xattrs
-from threefold.protect.files.sources.folder import FolderSource, with_names
-from threefold.protect.files.sources.source import FileSource, Stat
+from threefold.protect.files.sources.file_source import FileSource, Stat
+from threefold.protect.files.sources.folder_source import FolderSource, with_names
 from threefold.storage.files.attributes import ACLS
 from threefold.storage.files.version import Flag, Kind, Version, shown
 

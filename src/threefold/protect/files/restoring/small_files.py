@@ -22,7 +22,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.machine.malloc import keep_large_blocks
-from threefold.protect.files.restoring.result import Restored
+from threefold.protect.files.restoring.restore_result import Restored
 from threefold.protect.files.restoring.work_list import Read, RestorePiece
 from threefold.protect.files.restoring.writer import ContentWriter, WriteOptions, is_whole_file
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count

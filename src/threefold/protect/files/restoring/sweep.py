@@ -19,7 +19,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from threefold.protect.files.restoring.disk import (
+from threefold.protect.files.restoring.target_disk import (
     Folders,
     is_temporary,
     opened_file,

@@ -12,7 +12,7 @@ from enum import IntEnum
 from operator import itemgetter
 from typing import Final, NamedTuple
 
-from threefold.protect.files.restoring.attributes import TargetAttributes
+from threefold.protect.files.restoring.target_attributes import TargetAttributes
 from threefold.protect.files.sources.holes import BLOCK_BYTES
 from threefold.storage.files.objects import ChunkPlace
 from threefold.storage.vault.pack import adjacent_chunks

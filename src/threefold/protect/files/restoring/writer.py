@@ -3,7 +3,7 @@
 `TargetWriter.prepare` creates folders, links and empty files, and returns the chunks that are needed. `ContentWriter`
 writes those in any order. `TargetWriter.finish` sets the folders' modes and times last, because writing changes them.
 
-An error at one path fails that path, and a full disk the largest files (room.py). An error of the device, or at
+An error at one path fails that path, and a full disk the largest files (restore_room.py). An error of the device, or at
 the target itself, is raised as OSError.
 """
 
@@ -23,11 +23,16 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import Damaged
-from threefold.protect.files.restoring import disk
-from threefold.protect.files.restoring.attributes import AttributeWriter, OwnerMapping, TargetAttributes, has_extended
-from threefold.protect.files.restoring.disk import Folders
-from threefold.protect.files.restoring.result import Restored
-from threefold.protect.files.restoring.room import RestoreRoom
+from threefold.protect.files.restoring import target_disk
+from threefold.protect.files.restoring.restore_result import Restored
+from threefold.protect.files.restoring.restore_room import RestoreRoom
+from threefold.protect.files.restoring.target_attributes import (
+    AttributeWriter,
+    OwnerMapping,
+    TargetAttributes,
+    has_extended,
+)
+from threefold.protect.files.restoring.target_disk import Folders
 from threefold.protect.files.restoring.work_list import Placing, Read, RestorePiece, WorkList
 from threefold.protect.files.sources import holes, xattrs
 from threefold.protect.files.sources.mounts import mounts_of
@@ -154,9 +159,9 @@ class TargetWriter:
         """Make one path match its version as far as that needs no chunk, and return the pieces that it lacks."""
         if version.kind is Kind.DELETED:
             with suppress(FileNotFoundError, NotADirectoryError):
-                self.result.removed += disk.remove(*folders.entry(path))
+                self.result.removed += target_disk.remove(*folders.entry(path))
             return []
-        found = None if path.startswith(self._new_folder) else disk.status_of(*folders.entry(path))
+        found = None if path.startswith(self._new_folder) else target_disk.status_of(*folders.entry(path))
         if version.kind is Kind.FOLDER:
             self._folder(folders, path, version, os.fstat(folders.open(path)) if path in self._followed else found)
         elif version.kind is Kind.LINK:
@@ -171,7 +176,7 @@ class TargetWriter:
         Otherwise the entry stays, and is listed as a conflict.
         """
         if self._existing.replaces:
-            self.result.removed += disk.remove(*folders.entry(path))
+            self.result.removed += target_disk.remove(*folders.entry(path))
         else:
             self.result.conflicts.add(self.set_path(path), _OCCUPIED)
         return self._existing.replaces
@@ -185,7 +190,7 @@ class TargetWriter:
         if found and stat.S_ISDIR(found.st_mode):
             if self._existing is Existing.KEEP:
                 return
-            disk.make_writable(*folders.entry(path), found)
+            target_disk.make_writable(*folders.entry(path), found)
         elif found is None or self._make_room(folders, path):
             folder, name = folders.entry(path)
             os.mkdir(name, 0o700, dir_fd=folder)
@@ -247,7 +252,7 @@ class TargetWriter:
         It is allowed with ``replaces``, for an empty file, and for one with only what an interrupted restore has
         written.
         """
-        with disk.opened_file(*folders.entry(path), os.O_RDWR) as (descriptor, found):
+        with target_disk.opened_file(*folders.entry(path), os.O_RDWR) as (descriptor, found):
             is_begun = found.st_size == version.size and all(self._differing(descriptor, version).values())
             if found.st_size and not (replaces or is_begun):
                 return False
@@ -268,7 +273,10 @@ class TargetWriter:
         as_wanted = same_time and (stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid) == wanted[:3]
         if trusted and as_wanted and not wanted.extended:
             return True
-        with suppress(PermissionError), disk.opened_file(*folders.entry(path), os.O_RDONLY) as (descriptor, opened):
+        with (
+            suppress(PermissionError),
+            target_disk.opened_file(*folders.entry(path), os.O_RDONLY) as (descriptor, opened),
+        ):
             if not trusted and self._differing(descriptor, version):
                 return False
             if version.flags & Flag.ATTRIBUTES_OMITTED and (names := xattrs.names_of(descriptor)):
@@ -316,15 +324,15 @@ class TargetWriter:
         The file has only zeros at the chunks with these numbers, because a write skips the blocks of zeros.
         """
         folder, name = folders.entry(path)
-        unfinished = disk.partial_name(name)
-        with suppress(OSError), disk.opened_file(folder, unfinished, os.O_RDWR) as (descriptor, found):
+        unfinished = target_disk.partial_name(name)
+        with suppress(OSError), target_disk.opened_file(folder, unfinished, os.O_RDWR) as (descriptor, found):
             if found.st_uid == os.geteuid() and found.st_size <= version.size:
                 os.ftruncate(descriptor, version.size)
                 lacking = self._differing(descriptor, version)
                 for start in (number * CHUNK_BYTES for number, blank in lacking.items() if not blank):
                     holes.erase(descriptor, start)
                 return lacking
-        os.close(disk.create_partial(folder, unfinished))
+        os.close(target_disk.create_partial(folder, unfinished))
         return range(len(version.chunks))
 
     def finish(self) -> None:
@@ -402,9 +410,9 @@ class ContentWriter:
         """Write one piece, and complete the file with its last one. After a lack of space, it can be repeated."""
         folder, name = folders.entry(piece.path)
         in_place = piece.placing == Placing.IN_PLACE
-        written = name if in_place else disk.partial_name(name)
+        written = name if in_place else target_disk.partial_name(name)
         if is_whole_file(piece):
-            descriptor = disk.create_partial(folder, written)
+            descriptor = target_disk.create_partial(folder, written)
             try:
                 if self._write_data(descriptor, piece, data) < piece.length:
                     os.ftruncate(descriptor, piece.length)
@@ -413,16 +421,16 @@ class ContentWriter:
                 os.close(descriptor)
         else:
             self.room.begin(piece.path, piece.length)
-            with disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
+            with target_disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
                 self._write_data(descriptor, piece, data)
             # The piece counts after the close, at which a network file system reports a failed write.
             if not self._is_last(piece) or not self.room.end(piece.path):
                 return
-            with disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
+            with target_disk.opened_file(folder, written, os.O_WRONLY) as (descriptor, _):
                 os.ftruncate(descriptor, piece.length)
                 self._attributes.apply(descriptor, piece.attributes, self.set_path(piece.path))
         if not in_place:
-            disk.publish(folder, written, name, overwrite=piece.placing == Placing.OVERWRITE)
+            target_disk.publish(folder, written, name, overwrite=piece.placing == Placing.OVERWRITE)
         with self._lock:
             self.result.written += 1
             self._lacking.pop(piece.path, None)
@@ -461,9 +469,12 @@ def _discard_partial(folders: Folders, path: bytes) -> None:
     """Delete a partial file. It is emptied first, which frees its space while another thread has it open."""
     with suppress(OSError):
         folder, name = folders.entry(path)
-        with suppress(OSError), disk.opened_file(folder, disk.partial_name(name), os.O_WRONLY) as (descriptor, _):
+        with (
+            suppress(OSError),
+            target_disk.opened_file(folder, target_disk.partial_name(name), os.O_WRONLY) as (descriptor, _),
+        ):
             os.ftruncate(descriptor, 0)
-        os.unlink(disk.partial_name(name), dir_fd=folder)
+        os.unlink(target_disk.partial_name(name), dir_fd=folder)
 
 
 def _reason(error: OSError) -> str:

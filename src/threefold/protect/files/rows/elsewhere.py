@@ -1,7 +1,7 @@
 """Counts the rows of known applications whose files are in a bucket or at another provider.
 
 `status`, `check` and the DRaaS server call it, so it needs neither a set nor a files agent. It asks one database at a
-time, to need few connections, and each query gives way to a migration (queries.py).
+time, to need few connections, and each query gives way to a migration (row_queries.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.protect.applications.known_applications import Application
 from threefold.protect.applications.left_out import RowsElsewhere
-from threefold.protect.files.rows.queries import count_elsewhere, on_primary
+from threefold.protect.files.rows.row_queries import count_elsewhere, on_primary
 
 
 async def find_elsewhere(

@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from typing import Final, NamedTuple, TypeVar
 
-from threefold.protect.files.sources.source import Stat
+from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count
 from threefold.storage.files.version import STAT, Flag, Kind
 
@@ -144,7 +144,7 @@ def _answer(request: list[tuple[bytes, bytes]]) -> list[_Status | None]:
 def _status(real: bytes, names: list[bytes]) -> _Status | None:
     """Read the status of files in the folder ``real``, and return it packed, with the newest ctime.
 
-    Returns None if one of them needs the general code of folder.py, as a hard link or a vanished file does.
+    Returns None if one of them needs the general code of folder_source.py, as a hard link or a vanished file does.
     """
     pack, file, flag = STAT.pack, int(Kind.FILE), Flag.ATTRIBUTES_READ - stat.S_IFREG
     try:

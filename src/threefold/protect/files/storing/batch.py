@@ -12,9 +12,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from threefold.protect.files.sources.changes import PathChange, Stamp, ancestors, is_within
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.sources.source import FileSource, Opened, Stat
+from threefold.protect.files.sources.file_source import FileSource, Opened, Stat
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.sources.path_changes import PathChange, Stamp, ancestors, is_within
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files import attributes
 from threefold.storage.files.packing import Packer

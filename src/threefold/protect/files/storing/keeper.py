@@ -9,8 +9,8 @@ closed, and its row's commit ends at 900. When the WAL up to 900 has arrived, th
 earlier, so 900 is confirmed only after the file's entry. storage/files/choice.py has the whole argument. What happened
 before the run has no event, so nothing is confirmed before the first scan of the whole set.
 
-Two other tasks read and upload files without making confirmations wait. One stores the backlog (intake.py), and one
-the *deferred* files, which stay open or are busy (condition.py).
+Two other tasks read and upload files without making confirmations wait. One stores the backlog (change_intake.py), and
+one the *deferred* files, which stay open or are busy (set_observations.py).
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ from typing import Final, TypeVar
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.files.reporting.condition import SetObservations
-from threefold.protect.files.sources.changes import WAIT_FILES, Noticed, PathChange, Stamp
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.reporting.set_observations import SetObservations
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.holes import FileNamer
-from threefold.protect.files.storing.absence import Absence
+from threefold.protect.files.sources.path_changes import WAIT_FILES, Noticed, PathChange, Stamp
+from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.batch import Batch, ReadContext
+from threefold.protect.files.storing.change_intake import ChangeBacklog, Intake
 from threefold.protect.files.storing.healer import Healer
-from threefold.protect.files.storing.intake import ChangeBacklog, Intake
 from threefold.protect.files.storing.recorder import JournalRecorder, Lane, SetProgress, begin_recording
 from threefold.protect.files.storing.reporter import Reporter
 from threefold.protect.files.storing.reviews import look_for_containers, may_store_attributes, review_regularly

@@ -26,8 +26,8 @@ from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.protect.primary.agent_links import CUT_OFF
-from threefold.protect.production.judgement import read_postmaster
 from threefold.protect.production.life import leads_for
+from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.production.recovery_marks import recoveries_in
 from threefold.protect.reports import leader_beacon
 from threefold.storage.files.set_stores import SetStores

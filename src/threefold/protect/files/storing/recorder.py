@@ -22,12 +22,12 @@ from typing import Final, NamedTuple
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.reporting.gaps import GapBook
+from threefold.protect.files.reporting.set_observations import SetObservations
 from threefold.protect.files.restoring.parents import read_parents
-from threefold.protect.files.sources.changes import PathChange
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.sources.source import FileSource, Stat
+from threefold.protect.files.sources.file_source import FileSource, Stat
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.sources.path_changes import PathChange
 from threefold.protect.files.storing.batch import Batch, PathRead, ReadContext, time_of_change
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet

@@ -11,12 +11,12 @@ from typing import Final
 
 from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
-from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.reporting.gaps import ObservedSet
-from threefold.protect.files.sources.changes import MAX_NAMED, PathChange, unstored_paths
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing.absence import Absence
-from threefold.protect.files.storing.intake import ChangeBacklog
+from threefold.protect.files.reporting.set_observations import SetObservations
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.sources.path_changes import MAX_NAMED, PathChange, unstored_paths
+from threefold.protect.files.storing.absent_files import Absence
+from threefold.protect.files.storing.change_intake import ChangeBacklog
 from threefold.protect.files.storing.recorder import JournalRecorder
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.kernel.features import Feature
 from threefold.kernel.report import log_event
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import Observer, ProtectedSet
 

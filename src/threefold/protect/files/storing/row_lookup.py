@@ -18,11 +18,11 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.protect.applications.database_pattern import in_set, prefix_of
-from threefold.protect.files.rows import findings as row_findings
-from threefold.protect.files.rows.findings import RowSource
-from threefold.protect.files.rows.queries import databases_of, on_primary, read_paths
+from threefold.protect.files.rows import row_findings
 from threefold.protect.files.rows.references import Connection
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.rows.row_findings import RowSource
+from threefold.protect.files.rows.row_queries import databases_of, on_primary, read_paths
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus

@@ -7,8 +7,8 @@ from functools import partial
 from itertools import chain, compress, groupby, starmap
 from operator import itemgetter
 
+from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.plain_files import Found, PlainFiles
-from threefold.protect.files.sources.source import Stat
 from threefold.storage.files import version as versions
 from threefold.storage.files.choice import Lineage, is_visible
 from threefold.storage.files.version import STAT, Flag, Kind, Version, sort_key

@@ -20,12 +20,12 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.features import FeatureGate, allow_all
 from threefold.kernel.report import log_event
-from threefold.protect.files.reporting.condition import SetObservations
-from threefold.protect.files.rows.findings import RowSource
-from threefold.protect.files.sources.changes import Noticed, Stamp, is_within
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.sources.source import FileSource
-from threefold.protect.files.watching.watch import Happened, Usage, Watch
+from threefold.protect.files.reporting.set_observations import SetObservations
+from threefold.protect.files.rows.row_findings import RowSource
+from threefold.protect.files.sources.file_source import FileSource
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.sources.path_changes import Noticed, Stamp, is_within
+from threefold.protect.files.watching.event_watch import Happened, Usage, Watch
 from threefold.storage.files.choice import Forks, RecoveryRecord
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds

@@ -20,9 +20,9 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.files.restoring.hold import check_hold, hold_file
-from threefold.protect.files.sources.bucket import BucketSource
-from threefold.protect.files.sources.folder import FolderSource
-from threefold.protect.files.storing.agent import Agent, Where
+from threefold.protect.files.sources.bucket_source import BucketSource
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.storing.files_agent import Agent, Where
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys, all_excluded, withheld

@@ -9,7 +9,7 @@ from pathlib import Path
 from threefold.kernel.errors import ThreefoldError
 from threefold.protect.applications.database_pattern import includes, is_pattern
 from threefold.protect.applications.left_out import DATABASE, LEFT_OUT, Coverage
-from threefold.protect.files.rows.findings import RowSource
+from threefold.protect.files.rows.row_findings import RowSource
 from threefold.settings.sections.files import FileSet
 from threefold.settings.sections.sections import Settings
 
@@ -44,7 +44,7 @@ def other_databases(own: FileSet, settings: Settings) -> tuple[str, ...]:
 
 async def references_by_database(settings: Settings, dsn: str) -> dict[str, list[str]]:
     """List the queries of each database that a set names. The primary at ``dsn`` says which ones a pattern names."""
-    from threefold.protect.files.rows.queries import databases_of  # noqa: PLC0415 - `status` does not need it
+    from threefold.protect.files.rows.row_queries import databases_of  # noqa: PLC0415 - `status` does not need it
 
     found: dict[str, list[str]] = {}
     for rows in filter(None, (row_source(each, settings) for each in settings.files)):

@@ -15,7 +15,7 @@ from typing import Final
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.files.sources.source import excluding
+from threefold.protect.files.sources.file_source import excluding
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.files import FileSet
 from threefold.settings.sections.sections import Settings

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 
 from threefold.kernel.output import words
 from threefold.protect.files.reporting.gaps import MassChange
-from threefold.protect.files.sources.changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
+from threefold.protect.files.sources.path_changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
 from threefold.storage.files.version import Kind, Version, shown
 

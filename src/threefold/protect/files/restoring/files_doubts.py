@@ -12,7 +12,7 @@ from typing import Any, Final
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.restoring.browse import full_name, milliseconds, stored_path
-from threefold.protect.files.restoring.result import PathTally
+from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
 from threefold.storage.files.objects import NoticeKind, SetNotice

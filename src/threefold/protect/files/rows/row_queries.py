@@ -35,7 +35,6 @@ from threefold.postgres.sql import read_only_session
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.database_pattern import includes, is_pattern
 from threefold.protect.applications.known_applications import Application
-from threefold.protect.files.rows.findings import RowSource
 from threefold.protect.files.rows.references import (
     Connection,
     QueryName,
@@ -44,6 +43,7 @@ from threefold.protect.files.rows.references import (
     normalised,
     read_only,
 )
+from threefold.protect.files.rows.row_findings import RowSource
 
 T = TypeVar("T")
 

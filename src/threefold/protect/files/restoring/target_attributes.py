@@ -18,8 +18,8 @@ from functools import cached_property, lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from threefold.protect.files.restoring.disk import NOT_ALLOWED
-from threefold.protect.files.restoring.result import MAX_LISTED, Renumbering, Restored
+from threefold.protect.files.restoring.restore_result import MAX_LISTED, Renumbering, Restored
+from threefold.protect.files.restoring.target_disk import NOT_ALLOWED
 from threefold.protect.files.sources import xattrs
 from threefold.protect.files.sources.mounts import is_volume, is_volume_path
 from threefold.storage.files import attributes

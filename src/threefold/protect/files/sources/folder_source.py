@@ -26,11 +26,11 @@ from typing import Any, Final, TypeVar, cast
 
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.files.sources import xattrs
-from threefold.protect.files.sources.changes import HAS_KEY, MAX_NAMED, SPECIAL, WITHHELD
+from threefold.protect.files.sources.file_source import Opened, Stat, excluding
 from threefold.protect.files.sources.holes import chunks_of
 from threefold.protect.files.sources.mounts import is_volume, mounts_of, remote_file_system
+from threefold.protect.files.sources.path_changes import HAS_KEY, MAX_NAMED, SPECIAL, WITHHELD
 from threefold.protect.files.sources.plain_files import Found, Listed, PlainFiles, with_status
-from threefold.protect.files.sources.source import Opened, Stat, excluding
 from threefold.storage.files import attributes
 from threefold.storage.files.version import Flag, Kind
 from threefold.storage.vault.chunker import CHUNK_BYTES

@@ -21,11 +21,11 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
 from threefold.kernel.process.daemon_thread import in_own_thread
-from threefold.protect.files.restoring.attributes import OwnerMapping, OwnerRule, default_rule
-from threefold.protect.files.restoring.disk import is_temporary, opened_parent, sync_file_system
 from threefold.protect.files.restoring.fetcher import Fetcher, with_target_paths
 from threefold.protect.files.restoring.parents import create_parents
-from threefold.protect.files.restoring.result import FULL_HINT, Restored
+from threefold.protect.files.restoring.restore_result import FULL_HINT, Restored
+from threefold.protect.files.restoring.target_attributes import OwnerMapping, OwnerRule, default_rule
+from threefold.protect.files.restoring.target_disk import is_temporary, opened_parent, sync_file_system
 from threefold.protect.files.restoring.work_list import WorkList
 from threefold.protect.files.restoring.writer import Existing, TargetWriter
 from threefold.protect.files.sources.holes import FileNamer

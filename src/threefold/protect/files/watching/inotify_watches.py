@@ -4,7 +4,7 @@ Each folder gets a watch.
 Applications add files in new folders, and add those near the root. Zammad, for example, creates five or six levels for
 each attachment. So the newest folders keep their watch, then the shallow ones.
 
-Single files get one if their writes may not reach the watch of their folder (watch.py says which).
+Single files get one if their writes may not reach the watch of their folder (event_watch.py says which).
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from typing import Final
 
 from inotify_simple import INotify, flags
 
-from threefold.protect.files.sources.changes import is_within
-from threefold.protect.files.sources.folder import FolderSource, is_below
+from threefold.protect.files.sources.folder_source import FolderSource, is_below
+from threefold.protect.files.sources.path_changes import is_within
 
 # With MASK_ADD, a path that has just become a watched folder keeps the events of a folder.
 _MASK: Final = flags.MODIFY | flags.CLOSE_WRITE | flags.DONT_FOLLOW | flags.MASK_ADD

@@ -20,8 +20,8 @@ from typing import Final
 
 from threefold.kernel.errors import Fenced, Refused, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.leader.deployment import LeaderContext
 from threefold.protect.leader.election import TakeoverTimeouts
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.leader_loop import LeaderLoop
 from threefold.protect.leader.primary_connector import RECONNECT_S
 from threefold.protect.leader.read_ahead import ReadAhead

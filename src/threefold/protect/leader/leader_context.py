@@ -12,7 +12,7 @@ from threefold.kernel.report import Report
 from threefold.protect.leader.primary_watch import CommitLog
 from threefold.protect.leader.spool_manager import SpoolLocation
 from threefold.protect.leader.stream import Durability
-from threefold.protect.production.judgement import Judgement
+from threefold.protect.production.primary_judgement import Judgement
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership

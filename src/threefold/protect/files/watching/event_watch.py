@@ -7,7 +7,8 @@ A write reaches only the watch of the folder through which the file was opened. 
 a hard link, a mounted file, and for a while each new file, which may be open through O_TMPFILE or an earlier name.
 
 Each folder takes one inotify watch. Beyond half of the user's limit, fanotify takes over where the kernel allows it
-(marks.py). Otherwise the watches may run out, and the remaining folders are *blind*: only a scan finds their changes.
+(fanotify.py). Otherwise the watches may run out, and the remaining folders are *blind*: only a scan finds their
+changes.
 """
 
 from __future__ import annotations
@@ -23,10 +24,10 @@ from weakref import WeakSet
 from inotify_simple import INotify, flags
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import MountWatch
-from threefold.protect.files.watching.folder_watches import FileWatches, FolderWatches
-from threefold.protect.files.watching.marks import FanotifyMarks
+from threefold.protect.files.watching.fanotify import FanotifyMarks
+from threefold.protect.files.watching.inotify_watches import FileWatches, FolderWatches
 from threefold.protect.files.watching.watch_limit import WatchLimit, watch_limit
 
 _CLOSED: Final = int(flags.CLOSE_WRITE | flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)

@@ -21,9 +21,9 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report, log_event
 from threefold.postgres.host_choice import Superseded
-from threefold.protect.files.reporting.condition import SetObservations
 from threefold.protect.files.reporting.line_figures import LineFigures
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.reporting.set_observations import SetObservations
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.storing.primary_link import AgentStream, NameTakenError, connect
 from threefold.protect.files.storing.row_lookup import Ready, RowLookup

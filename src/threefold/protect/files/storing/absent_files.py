@@ -10,7 +10,7 @@ same volume, which a deployment may have put there, and where a new identity is 
 fail-over, and in a set whose journal has no identities yet. Where a file system has no usable identity, all have to be
 missing.
 
-The files that an unfinished restore has yet to bring are neither deleted nor a reason for a hold (absence.py).
+The files that an unfinished restore has yet to bring are neither deleted nor a reason for a hold (absent_files.py).
 
 **Awaited files** are those that a restore has yet to bring into the set (later/record.py).
 Such a file is *awaited*: it is missing, but not deleted, and so stays the current version in the stores. A second
@@ -40,10 +40,10 @@ from typing import Final
 
 from threefold.protect.files.later.record import PathMark, PathMarks, fingerprint, read_marks, read_state, restore_left
 from threefold.protect.files.reporting.gaps import Missing
-from threefold.protect.files.sources.changes import is_within
-from threefold.protect.files.sources.folder import FolderSource
+from threefold.protect.files.sources.file_source import Stat
+from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import MountWatch, mount_with, own_mounts
-from threefold.protect.files.sources.source import Stat
+from threefold.protect.files.sources.path_changes import is_within
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.storage.files.choice import NO_LIMIT

@@ -21,7 +21,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 from threefold.protect.leader.continuity import LogContinuation, NewPart
-from threefold.protect.leader.deployment import LeaderContext
+from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.store_writes import StoreWrites

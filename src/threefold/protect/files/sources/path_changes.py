@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import Final, NamedTuple
 
-from threefold.protect.files.sources.source import Stat
+from threefold.protect.files.sources.file_source import Stat
 from threefold.storage.files.objects import Unstored
 from threefold.storage.files.version import shown
 

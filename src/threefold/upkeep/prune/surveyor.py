@@ -40,10 +40,10 @@ from threefold.storage.vault.presence import has_one, presence_of, silent_stores
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.storage.vault.revisions import by_original, original
 from threefold.storage.vault.stored_copy_records import read_listed_records
-from threefold.upkeep.prune.file_sets import FileGarbage, FileSets
-from threefold.upkeep.prune.listing import union
+from threefold.upkeep.prune.merged_listing import union
+from threefold.upkeep.prune.pruned_sets import FileGarbage, FileSets
 from threefold.upkeep.prune.reachability import FORK_BYTES, PruneDecision, PruneSurvey, Sizes, decide_prune
-from threefold.upkeep.prune.wal_needs import ends_by_part, first_needed_lsns
+from threefold.upkeep.prune.replay_needs import ends_by_part, first_needed_lsns
 
 # Prune lists and deletes in this order. Its safety needs the manifests first.
 PREFIXES: Final = sorted(prefixes_with(Care.PRUNE), key=lambda prefix: prefix != "snapshots")

@@ -12,7 +12,9 @@ from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Any, Final
 
-from threefold.protect.files.sources.changes import (
+from threefold.protect.files.sources.file_source import FileSource, Stat
+from threefold.protect.files.sources.folder_source import FolderSource
+from threefold.protect.files.sources.path_changes import (
     UNREADABLE_MAX,
     WAIT_BYTES,
     WAIT_FILE_BYTES,
@@ -21,10 +23,8 @@ from threefold.protect.files.sources.changes import (
     PathChange,
     Stamp,
 )
-from threefold.protect.files.sources.folder import FolderSource
 from threefold.protect.files.sources.plain_files import Found
-from threefold.protect.files.sources.source import FileSource, Stat
-from threefold.protect.files.storing.absence import Absence
+from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.version import Kind, Version
 from threefold.storage.files.version_table import Scratch

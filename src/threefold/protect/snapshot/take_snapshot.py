@@ -3,7 +3,7 @@
 Nothing is written to the local disk. The tar streams are split into files and the files into chunks. Threads hash
 and compress the chunks. Chunks that the vault lacks are encrypted into packs, which are uploaded to all three stores
 while the next pack fills. kernel/machine/snapshot_memory.py bounds the chunks in work and the packs in flight.
-A slow store does not delay the snapshot (vault/uploads.py). packing.py limits its rate.
+A slow store does not delay the snapshot (vault/uploads.py). snapshot_packer.py limits its rate.
 
 Where it can, the server sends only the blocks that changed since an earlier snapshot (parent.py). The manifest
 names every chunk of the database all the same (changed_blocks.py), so it does not depend on that snapshot.
@@ -47,10 +47,10 @@ from threefold.protect.reports.lost_data import DATABASE, read_integrity
 from threefold.protect.snapshot.backup_manifest import ReceivedFile, check_received
 from threefold.protect.snapshot.changed_blocks import ChangedBlocks
 from threefold.protect.snapshot.damaged_pages import ServerDamage, record_damage, with_relations
-from threefold.protect.snapshot.packing import SnapshotPace, SnapshotPacker
 from threefold.protect.snapshot.parent import Incremental, NoParent, Parent, choose_parent
+from threefold.protect.snapshot.server_configuration import completed
 from threefold.protect.snapshot.server_link import ServerLink, ViaStandby, refuse_omitted_tablespaces, standby_errors
-from threefold.protect.snapshot.server_record import completed
+from threefold.protect.snapshot.snapshot_packer import SnapshotPace, SnapshotPacker
 from threefold.protect.snapshot.tar import TarReader
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
@@ -103,7 +103,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
 
     - ``settled(lsn)`` waits until the WAL below ``lsn`` is on a quorum, and returns the part of the log that holds it.
     - ``needed_log(start, stop)`` returns the log that the base backup between them needs (needed_log.py).
-    - ``server`` asks the primary for what a base backup does not contain (server_record.py).
+    - ``server`` asks the primary for what a base backup does not contain (server_configuration.py).
     - Without ``incremental``, the whole database is read.
     - ``dsn`` names the server that is read, which is asked for its tablespaces and the names of damaged tables.
     - ``max_memory`` limits the memory of the process, in bytes. A database that needs more is refused.
