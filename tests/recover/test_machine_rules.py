@@ -12,7 +12,7 @@ from threefold.recover.machine import needs
 from threefold.recover.machine.lacks import LackEffect, Offer, lacks, other_processor
 from threefold.recover.machine.needs import MachineNeed, PackageManager, machine_needs, with_databases
 from threefold.recover.machine.sort_changes import CollationChange, change_of, only_version_differs
-from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Installation, ServerRecord, Setting
+from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerInstallation, ServerRecord, Setting
 
 ENGLISH = Collation("c", "en_US.utf8", "2.31", "en_US.utf8", "UTF8", actual="2.31", sorting="s", casing="c")
 CRM = DatabaseNeeds(
@@ -26,7 +26,7 @@ CRM = DatabaseNeeds(
 RECORD = ServerRecord(
     settings=(Setting("shared_preload_libraries", "pg_cron,auto_explain"),),
     databases=(CRM, DatabaseNeeds("own", extensions=(), libraries=("/opt/own.so",))),
-    installation=Installation("17.10", extensions=("postgis",)),
+    installation=ServerInstallation("17.10", extensions=("postgis",)),
     processor="aarch64",
 )
 ENGLISH_COMMAND = "apt-get install -y locales && echo 'en_US.UTF-8 UTF-8' >> /etc/locale.gen && locale-gen"
@@ -91,12 +91,12 @@ def test_each_lack_has_its_command_and_its_effect():
 @pytest.mark.parametrize(
     ("old", "effects"),
     [
-        (Installation(build=("ICU", "lz4")), [LackEffect.MAY_FAIL]),
-        (Installation(build=("TLS",)), [LackEffect.MAY_FAIL]),
-        (Installation(icu="153.120", build=("ICU", "of a later release")), []),
-        (Installation(build=()), []),
-        (Installation(icu="153.120"), [LackEffect.WORKS]),
-        (Installation(), []),
+        (ServerInstallation(build=("ICU", "lz4")), [LackEffect.MAY_FAIL]),
+        (ServerInstallation(build=("TLS",)), [LackEffect.MAY_FAIL]),
+        (ServerInstallation(icu="153.120", build=("ICU", "of a later release")), []),
+        (ServerInstallation(build=()), []),
+        (ServerInstallation(icu="153.120"), [LackEffect.WORKS]),
+        (ServerInstallation(), []),
         (None, []),
     ],
 )
@@ -106,7 +106,7 @@ def test_only_a_recorded_build_that_had_more_keeps_production_closed(old, effect
 
 
 def test_an_extension_that_the_old_server_lacked_too_is_only_named():
-    (lack,) = lacks(replace(RECORD, installation=Installation()), Offer("17.10", 17, frozenset({"hstore"})))
+    (lack,) = lacks(replace(RECORD, installation=ServerInstallation()), Offer("17.10", 17, frozenset({"hstore"})))
     assert lack.effect is LackEffect.WORKS
 
 
@@ -143,7 +143,9 @@ def test_another_processor_is_named_with_the_indexes_to_rebuild():
 
 
 def test_an_extension_that_is_newer_than_the_record_worked_on_the_old_server():
-    record = ServerRecord(databases=(DatabaseNeeds("desk", extensions=("dangling",)),), installation=Installation())
+    record = ServerRecord(
+        databases=(DatabaseNeeds("desk", extensions=("dangling",)),), installation=ServerInstallation()
+    )
     now = with_databases(record, [DatabaseNeeds("desk", extensions=("dangling", "vector"))])
     effects = [each.effect for each in lacks(now, Offer("17.10", 17, frozenset()))]
     assert effects == [LackEffect.WORKS, LackEffect.PARTLY_WORKS]

@@ -1,6 +1,5 @@
 """The options and the help of `threefold files`."""
 
-from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -8,6 +7,7 @@ import typer
 
 from threefold.cli.shared.options import (
     KeyOptions,
+    OwnerMatch,
     SystemOptions,
 )
 
@@ -16,11 +16,6 @@ At = Annotated[
     typer.Option(help="Use the state at this time, which needs its zone. Default: the newest.", metavar="TIME"),
 ]
 FromStore = Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")]
-
-
-class Owners(StrEnum):
-    NAME = "name"
-    NUMBER = "number"
 
 
 class FilesRunOptions(SystemOptions, work="agent:run_agent"):
@@ -103,7 +98,7 @@ class FilesRestoreOptions(KeyOptions, work="run:restore"):
     ] = None
     deleted: Annotated[bool, typer.Option("--deleted", help="Also restore the deleted files of a folder.")] = False
     owners: Annotated[
-        Owners | None,
+        OwnerMatch | None,
         typer.Option(
             help="Give the files their owners by name or by number, also those that are there already with the same "
             "content. Default: by number for a container's volume, otherwise by name."

@@ -1,6 +1,5 @@
 """The options and the help of `threefold recover`."""
 
-from enum import StrEnum
 from pathlib import Path
 from typing import Annotated
 
@@ -8,13 +7,9 @@ import typer
 
 from threefold.cli.shared.options import (
     AsOfOptions,
+    OwnerMatch,
     Verbose,
 )
-
-
-class Owners(StrEnum):
-    NAME = "name"
-    NUMBER = "number"
 
 
 class RecoverOptions(AsOfOptions, work="run:recover"):
@@ -81,7 +76,7 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
         ),
     ] = None
     owners: Annotated[
-        Owners | None,
+        OwnerMatch | None,
         typer.Option(
             help="Give the files their owners by name or by number. Default: by number for a container's volume, "
             "otherwise by name."

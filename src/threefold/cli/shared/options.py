@@ -5,6 +5,7 @@ The help imports this module and each verb's ``options.py``, so these import no 
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from enum import StrEnum
 from functools import cached_property
 from inspect import Parameter, get_annotations
 from pathlib import Path
@@ -90,6 +91,13 @@ AsOf = Annotated[str | None, typer.Option(help=AS_OF_HELP, metavar="TIME")]
 
 CONFIG = Path(local_files.SETTINGS)
 CURRENT_FOLDER = Path()
+
+
+class OwnerMatch(StrEnum):
+    """The values of --owners: whether a restored file keeps the name or the number of its owner."""
+
+    NAME = "name"
+    NUMBER = "number"
 
 
 class Options:

@@ -15,7 +15,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.postgres.build import BUILD_OF_SERVER
 from threefold.postgres.collations import IN_USE, USES_CHAR_SIGN, digests_query
 from threefold.postgres.sql import read_only_session
-from threefold.storage.vault.server_record import Collation, DatabaseNeeds, Installation
+from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerInstallation
 
 Rows = Callable[[str], Awaitable[list[dict[str, Any]]]]  # runs a query in one database; raises ThreefoldError
 
@@ -121,7 +121,7 @@ async def with_contents(listed: DatabaseNeeds, rows: Rows, collations: Mapping[i
     )
 
 
-async def read_needs(dsn: str, application_name: str) -> tuple[tuple[DatabaseNeeds, ...], Installation]:
+async def read_needs(dsn: str, application_name: str) -> tuple[tuple[DatabaseNeeds, ...], ServerInstallation]:
     """Read what each database of a server needs of a machine, and what the server's own machine offers.
 
     Only databases that accept clients are included. Raises ThreefoldError.
@@ -138,7 +138,7 @@ async def read_needs(dsn: str, application_name: str) -> tuple[tuple[DatabaseNee
     # A database that is not readable often has the collation of one that is.
     databases = (replace(each, collations=tuple(map(reader.for_record, each.collations))) for each in found.values())
     locales = tuple(each for each in row["locales"] if each not in _EVERYWHERE)
-    installation = Installation(
+    installation = ServerInstallation(
         row["version"], row["libc"], row["icu"], tuple(row["extensions"]), locales, tuple(row["build"])
     )
     return tuple(databases), installation

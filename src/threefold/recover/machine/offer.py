@@ -21,7 +21,7 @@ from threefold.postgres.build import missing_options
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.recover.machine.lacks import Offer
 from threefold.recover.machine.needs import PackageManager, for_complete_build, locales_in_use, preloaded_libraries
-from threefold.storage.vault.server_record import Installation, ServerRecord
+from threefold.storage.vault.server_record import ServerInstallation, ServerRecord
 
 _ICU_LIBRARY: Final = re.compile(rb"libicui18n\.so\.(\d+)")
 _VERSION_BYTES: Final = 4
@@ -91,14 +91,14 @@ def library_test(binaries: Binaries) -> Callable[[str], bool]:
     return has_library
 
 
-def has_same_libraries(binaries: Binaries, old: Installation) -> bool:
+def has_same_libraries(binaries: Binaries, old: ServerInstallation) -> bool:
     """Decide whether the C library and ICU have the same versions here as on the old server, where those are known."""
     name, version = platform.libc_ver()
     same_libc = old.libc in {"", version if name == "glibc" else "musl"}
     return same_libc and (not old.icu or old.icu == _icu_version(binaries, "und"))
 
 
-def offers_all(offer: Offer, old: Installation) -> bool:
+def offers_all(offer: Offer, old: ServerInstallation) -> bool:
     """Decide whether this machine has every extension and locale that a database could use on the old server."""
     if offer.extensions is None or not offer.extensions.issuperset(old.extensions):
         return False

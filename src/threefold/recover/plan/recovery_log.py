@@ -338,7 +338,7 @@ class LogExtent(Protocol):
 
     @property
     def part(self) -> int:
-        """Return the number of this part of the log, a stretch without a gap in the WAL (quorum/parts.py)."""
+        """The number of this part of the log, a stretch without a gap in the WAL (quorum/parts.py)."""
         ...
 
     @property

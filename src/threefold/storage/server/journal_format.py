@@ -84,7 +84,7 @@ class ScannedRecord:
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
+class InvalidBytes:
     """Written bytes that are not a valid record."""
 
     position: int
@@ -98,7 +98,7 @@ class Scan:
     records: tuple[ScannedRecord, ...]
     end: int
     torn: bool  # bytes of the unacknowledged last batch follow ``end`` and must be zeroed
-    lost: tuple[Gap, ...]  # positions where unknown acknowledged records are lost
+    lost: tuple[InvalidBytes, ...]  # positions where unknown acknowledged records are lost
 
 
 def encode_file_header(header: FileHeader) -> bytes:
@@ -149,8 +149,8 @@ def decode_at(data: bytes, salt: bytes, position: int) -> ScannedRecord | None:
     return ScannedRecord(kind, position, batch, start, data[meta_at:body_at], body_at, body_bytes, body_crc, end, whole)
 
 
-def _walk(data: bytes, salt: bytes) -> Iterator[ScannedRecord | Gap]:
-    """Yield the records of a journal file in order, and a `Gap` for each stretch of invalid bytes before the zeros."""
+def _walk(data: bytes, salt: bytes) -> Iterator[ScannedRecord | InvalidBytes]:
+    """Yield the records of a journal file in order, and each stretch of invalid bytes before the zeros."""
     position = PAGE
     while position < len(data):
         found = decode_at(data, salt, position)
@@ -164,7 +164,7 @@ def _walk(data: bytes, salt: bytes) -> Iterator[ScannedRecord | Gap]:
         while after >= 0 and decode_at(data, salt, after) is None:
             after = data.find(salt, after + 1)
         gap_end = after if after >= 0 else len(data)
-        yield Gap(position, gap_end)
+        yield InvalidBytes(position, gap_end)
         position = gap_end
 
 
@@ -178,7 +178,7 @@ def scan(data: bytes, salt: bytes, *, continued: bool) -> Scan:
     newest = max((record.batch for record in found), default=0)
     last_start = max((record.batch_start for record in found if record.batch == newest), default=PAGE)
     records: list[ScannedRecord] = []
-    lost: list[Gap] = []
+    lost: list[InvalidBytes] = []
     end = PAGE
     for index, part in enumerate(parts):
         if isinstance(part, ScannedRecord):

@@ -21,7 +21,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
 
 T = TypeVar("T")
-Needs = TypeVar("Needs", "DatabaseNeeds", "Installation")
+Needs = TypeVar("Needs", "DatabaseNeeds", "ServerInstallation")
 
 DOCUMENT_KIND: Final = "settings"
 CONF: Final = "postgresql.conf"
@@ -131,7 +131,7 @@ class DatabaseNeeds:
 
 
 @dataclass(frozen=True, slots=True)
-class Installation:
+class ServerInstallation:
     """What the server's machine offered, and so what a database may have begun to use since it was recorded.
 
     ``version`` is PostgreSQL's, such as 17.4. ``libc`` and ``icu`` are the collation versions of these libraries, or
@@ -163,7 +163,7 @@ class ServerRecord:
     ident: Sequence[IdentMapping] | None = None
     slots: Sequence[LogicalSlot] = ()
     databases: Sequence[DatabaseNeeds] = ()
-    installation: Installation | None = None  # None: recorded by an earlier release
+    installation: ServerInstallation | None = None  # None: recorded by an earlier release
     paths: Mapping[str, str] = field(default_factory=dict)  # of `CONF`, `HBA` and `IDENT`
     invalid: Sequence[str] = ()  # `HBA` or `IDENT`, if the file has an error
     loaded: str = ""  # the last reload or start, by the primary's clock, in ISO 8601
@@ -300,7 +300,7 @@ def from_json(stored: Mapping[str, Any]) -> ServerRecord:
             _with_tuples(replace(each, collations=_build_each(Collation, each.collations)))
             for each in _build_each(DatabaseNeeds, record.databases)
         ),
-        installation=_with_tuples(_build(Installation, stored["installation"])) if record.installation else None,
+        installation=_with_tuples(_build(ServerInstallation, stored["installation"])) if record.installation else None,
     )
 
 
