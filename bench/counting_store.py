@@ -10,9 +10,9 @@ from typing import Any
 from urllib.parse import parse_qs, unquote
 
 from threefold.cli.main import run
-from threefold.storage.server.app import App
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import IncomingRequest
+from threefold.storage.server.s3_api import App
 
 
 def _describe(request: IncomingRequest) -> str:

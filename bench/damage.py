@@ -24,11 +24,11 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.lost_data.daily_check import check_for_damage
 from threefold.upkeep.scrub.spot_check import SpotCheck

@@ -19,11 +19,11 @@ from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.path_changes import WAIT_FILES
 from threefold.settings.components import open_parts
 from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.file_version import Kind, Version, encode, microseconds
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import JournalEntry
-from threefold.storage.files.packing import Packer
+from threefold.storage.files.pack_writer import Packer
+from threefold.storage.files.set_objects import JournalEntry
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version, encode, microseconds
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.pack import compress
 from threefold.storage.vault.uploads import Uploads

@@ -10,8 +10,8 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from threefold.cli.main import run
-from threefold.storage.server.catalog import ObjectIndex
-from threefold.storage.stores.sftp.store import SftpStore
+from threefold.storage.server.object_index import ObjectIndex
+from threefold.storage.stores.sftp.sftp_store import SftpStore
 from threefold.storage.stores.store import CreateResult
 
 # As for our own storage server, for S3, and for Google or Azure. With "sftp", two stores are OpenSSH servers.

@@ -23,9 +23,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.prune.prune import Prune

@@ -16,7 +16,7 @@ from tests.support.storage.pruning import DAY, prune
 from tests.support.storage.stored_data import SEGMENT, T0, EpochWriter, create_stored_data, keys_of
 
 from threefold.kernel.lsn import Lsn
-from threefold.settings.sections.snapshot import RetentionSection
+from threefold.settings.sections.snapshot_sections import RetentionSection
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.prune.reachability import FORK_BYTES

@@ -32,7 +32,7 @@ from threefold.host.init.create import BUCKET, create_home, random_ports
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 from threefold.settings.home import REPLICATION_USER, SUPERUSER, Home
-from threefold.storage.server.serve import create_bucket
+from threefold.storage.server.server_process import create_bucket
 
 STORES = ("S1", "S2", "S3")
 RECEIVERS = ("receiver1", "receiver2", "receiver3")

@@ -29,6 +29,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode, Encoded
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.quorum.leader_change import fence, resume
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -36,9 +37,8 @@ from threefold.storage.quorum.requests import Create
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.server.engine import Engine, EngineOptions
-from threefold.storage.server.entries import LOCK_MODES
+from threefold.storage.server.object_metadata import LOCK_MODES
 from threefold.storage.server.s3 import Precondition, S3Error
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
 from threefold.storage.vault import pack as packs

@@ -97,7 +97,7 @@ forked.install()
 @pytest.fixture(autouse=True)
 def _free_line() -> None:
     """A process remembers its line's delay and rate for a while, which must not lengthen the next test's limits."""
-    if module := sys.modules.get("threefold.storage.stores.connections"):
+    if module := sys.modules.get("threefold.storage.stores.connection_observer"):
         vars(module.CONNECTIONS).update(vars(module.Connections()))
     if module := sys.modules.get("threefold.storage.stores.downlink"):
         vars(module.DOWNLINK).update(vars(module.Downlink()))
@@ -109,7 +109,7 @@ def _own_attempts(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     with tempfile.TemporaryDirectory(dir=os.environ[key_derivation.RUN_FOLDER], ignore_cleanup_errors=True) as folder:
         monkeypatch.setenv(_ATTEMPTS, folder)
         yield
-    if module := sys.modules.get("threefold.storage.stores.sftp.login"):
+    if module := sys.modules.get("threefold.storage.stores.sftp.ssh_login"):
         module._experiences.clear()
 
 

@@ -22,7 +22,7 @@ from threefold.health.status.setup_list import setup_list
 from threefold.host.init.key_reach import other_system
 from threefold.kernel.errors import Refused
 from threefold.settings.sections.sections import load
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 
 ANSWERS = "--administrator ada@example.com --company Acme --sender help@example.com --smtp-server 127.0.0.1:1"
 

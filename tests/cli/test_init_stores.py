@@ -23,7 +23,7 @@ from threefold.host.init.for_database.database_login import DatabaseLogin
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.store_choice import bucket_of, stores_of
 from threefold.settings.sections.sections import load
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 Init = Callable[..., dict[str, Any]]

@@ -20,7 +20,7 @@ from threefold.kernel.protocols import frames
 from threefold.protect.leader.spool_manager import SpoolFile
 from threefold.storage.quorum.degraded import Declaration
 from threefold.storage.quorum.objects import Codec, CompressedWal, Header, ObjectKind
-from threefold.storage.server import frame_stream as server
+from threefold.storage.server import frame_receiver as server
 from threefold.storage.stores import frame_stream as client
 from threefold.storage.stores.store import CreateResult
 from threefold.storage.vault.pack import decompress_into

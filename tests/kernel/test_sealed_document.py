@@ -18,7 +18,7 @@ from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports import leader_beacon
-from threefold.storage.quorum import announcements, degraded, timelines
+from threefold.storage.quorum import announcements, degraded, history_files
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.traffic import request_counts
@@ -61,7 +61,7 @@ ENCODE: dict[str, Callable[[Any], bytes]] = {
     "switches/00000001/00": lambda step: switch_steps.encode(step, "switches/00000001/00", KEYRING, NONCE),
     "degraded/00000002/0000000000000010": lambda declaration: degraded.encode(declaration, KEYRING, NONCE),
     "members/00000001": lambda membership: announcements.encode_announcement(membership, KEYRING),
-    "timelines/00000002": lambda history: timelines.seal_history(KEYRING, 2, history),
+    "timelines/00000002": lambda history: history_files.seal_history(KEYRING, 2, history),
     "prune/a.run-now": lambda mark: delete_intents.encode(mark, KEYRING, NONCE),
 }
 DECODE: dict[str, Callable[[bytes], Any]] = {
@@ -75,7 +75,7 @@ DECODE: dict[str, Callable[[bytes], Any]] = {
         body, "degraded/00000002/0000000000000010", KEYRING
     ),
     "members/00000001": lambda body: announcements.decode_announcement(body, "members/00000001", KEYRING),
-    "timelines/00000002": lambda body: timelines.open_history(KEYRING, 2, body),
+    "timelines/00000002": lambda body: history_files.open_history(KEYRING, 2, body),
     "prune/a.run-now": lambda body: delete_intents.decode("prune/a.run-now", body, KEYRING),
 }
 COMPRESSED = {"beacons/traffic-protect", "prune/a.run-now"}  # their bytes depend on the version of Zstandard

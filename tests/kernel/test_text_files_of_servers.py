@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.monitoring.receivers import tls_context
 from threefold.kernel.parsing.text_file import pem_text
-from threefold.storage.server.credentials import from_file
+from threefold.storage.server.access_key_file import from_file
 
 LINE = "backup-key 0123456789abcdef0123456789abcdef"
 ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-le"]

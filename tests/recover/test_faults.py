@@ -15,7 +15,7 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.postgres.cluster import small_disk
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site
 from threefold.recover.folder.marker import MARKER
-from threefold.storage.stores.opening import StoreConfig
+from threefold.storage.stores.open_store import StoreConfig
 
 MB = 2**20
 

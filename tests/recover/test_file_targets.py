@@ -16,7 +16,7 @@ import pytest
 
 from tests.support.storage.files import memory_set, store_folder, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
-from threefold.cli.recover.files import FilesOutcome, _with_settings
+from threefold.cli.recover.recovered_files import FilesOutcome, _with_settings
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring import restore_room, sweep

@@ -23,7 +23,7 @@ from threefold.recover.plan.log_histories import (
 )
 from threefold.recover.plan.targets import Immediate, Latest, Position, Time
 from threefold.storage.quorum.history import EarlierPart, Span
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 
 
 def day(number: float) -> datetime:

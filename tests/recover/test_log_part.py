@@ -13,7 +13,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.recover.plan.log_histories import part_for
 from threefold.recover.plan.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.storage.quorum.history import EarlierPart, Span
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.vault.manifest import Summary
 
 NOON = datetime(2026, 11, 22, 12, tzinfo=UTC)

@@ -15,7 +15,7 @@ from threefold.recover.plan.targets import Immediate, Latest
 from threefold.recover.point.origin_reading import highest_timeline
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.storage.quorum.history import EarlierPart, Span
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 
 
 async def test_each_recovery_records_its_origin() -> None:

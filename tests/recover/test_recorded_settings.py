@@ -15,7 +15,7 @@ from threefold.postgres.wal.timeline import History, TimelineSwitch
 from threefold.recover.plan.targets import Latest, Position, RestorePoint, Target, Time
 from threefold.recover.server_settings.recorded_settings import _changed, record_after, record_at
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import (
     DOCUMENT_KIND,

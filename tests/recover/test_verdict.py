@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.plain_output import lapses
-from threefold.cli.recover.report import earlier_run_lines
+from threefold.cli.recover.final_report import earlier_run_lines
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.notes import FilesDoubt
 from threefold.recover.folder.marker import Marker

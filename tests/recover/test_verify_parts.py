@@ -6,11 +6,11 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.verify_stored import verify_stored
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.quorum.object_keys import timeline_key
-from threefold.storage.quorum.parts import line_of
 from threefold.storage.quorum.start import opening_of_part, start
-from threefold.storage.quorum.timelines import seal_history
 
 
 async def _verified(system):

@@ -19,7 +19,7 @@ for each in (
 for module in (
     "threefold.features.console.jobs.runner",
     "threefold.host.up.watcher",
-    "threefold.storage.server.serve",
+    "threefold.storage.server.server_process",
     "uvicorn",
     "uvloop",
 ):

@@ -20,14 +20,14 @@ import psutil
 from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.waiting import HANG_S, Failed, TimedOut, until
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 # Like `threefold storage serve`, but without the slow imports of the command line.
 _SERVE = """
 import sys
 from pathlib import Path
 from threefold.storage.server.engine import EngineOptions
-from threefold.storage.server.serve import ServeConfig, create_bucket, serve
+from threefold.storage.server.server_process import ServeConfig, create_bucket, serve
 folder, port, min_free = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
 engine = EngineOptions(min_free_bytes=min_free, journal_file_bytes=4 * 2**20)  # smaller files are quicker to create
 create_bucket(folder, "crm-dr", options=engine)

@@ -14,7 +14,7 @@ from pydantic import AwareDatetime, BaseModel
 from pydantic.fields import FieldInfo
 from tools.manual.tables import duration, table
 
-from threefold.settings.sections import snapshot, values
+from threefold.settings.sections import snapshot_sections, values
 from threefold.settings.sections.sections import Settings
 
 _ABSENT: Final = " Absent: "
@@ -23,8 +23,8 @@ _BY_VALIDATOR: Final[dict[object, str]] = {
     values.is_reference: "secret",
     values.is_address: "URL",
     values.is_host_and_port: "HOST:PORT",
-    snapshot.rate_limit: "rate",
-    snapshot.memory_limit: "size",
+    snapshot_sections.rate_limit: "rate",
+    snapshot_sections.memory_limit: "size",
 }
 _BY_CLASS: Final[dict[object, str]] = {
     str: "text",

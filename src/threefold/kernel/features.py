@@ -14,7 +14,7 @@ from enum import StrEnum
 class Feature(StrEnum):
     """A format or protocol that earlier builds do not know, and that is used only when every process knows it."""
 
-    LOG_PARTS = "log-parts"  # slot 0 lists earlier parts (quorum/parts.py)
+    LOG_PARTS = "log-parts"  # slot 0 lists earlier parts (storage/quorum/log_parts.py)
     INCREMENTAL_SNAPSHOTS = "incremental-snapshots"  # manifest version 2
     POSTGRESQL_UPGRADES = "postgresql-upgrades"  # quorum/upgrade_notice.py; parts with another system identifier
     FILES = "files"  # the objects under files/ (storage/files)
@@ -23,7 +23,7 @@ class Feature(StrEnum):
     WIDE_WINDOW = "wide-window"  # slot 0 declares more than eight slots in flight
     LIMITED_WAIT = "limited-wait"  # a guard may confirm commits without the stores (quorum/degraded.py)
     SPARSE_BEACONS = "sparse-beacons"  # the leader's beacon may lag behind the log, and one store behind the others
-    FILE_ATTRIBUTES = "file-attributes"  # the version of a file has extended attributes (files/version.py)
+    FILE_ATTRIBUTES = "file-attributes"  # the version of a file has extended attributes (storage/files/file_version.py)
     OLD_COPIES = "old-copies"  # pins, and deliberate gaps in the log (vault/copy_records.py)
 
 

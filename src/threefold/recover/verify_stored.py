@@ -35,11 +35,12 @@ from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate
-from threefold.storage.files import object_keys, objects
+from threefold.storage.files import set_keys
+from threefold.storage.files import set_objects as objects
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.journal import JournalSlot
+from threefold.storage.files.file_version import decode
+from threefold.storage.files.journal_reader import JournalSlot
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import decode
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.chunk_store import Vault
@@ -357,13 +358,13 @@ class _RecordingCatalogue(Catalogue):
     def add(self, slot: JournalSlot) -> None:
         """Apply an entry of the journal to the list of files, and remember its key."""
         super().add(slot)
-        self.slots.append(object_keys.slot_key(self.stores.name, slot.run, slot.slot))
+        self.slots.append(set_keys.slot_key(self.stores.name, slot.run, slot.slot))
 
     def needed(self) -> dict[str, int]:
         """Return the key of each object that a restore of the set needs, with the least size of a complete copy."""
         keys = [key for key in self.slots[len(self.slots) - self.entries :] if key not in self.lost]
         if self.manifest_number:
-            keys.append(object_keys.numbered(object_keys.MANIFESTS, self.stores.name, self.manifest_number))
+            keys.append(set_keys.numbered(set_keys.MANIFESTS, self.stores.name, self.manifest_number))
         return dict.fromkeys(keys, 1) | self.objects()
 
 
@@ -373,7 +374,7 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
     With ``deep``, every copy is also read and authenticated.
     """
     found = VerifiedSet(stores.name)
-    where = f"{object_keys.PREFIX}/{stores.name}"
+    where = f"{set_keys.PREFIX}/{stores.name}"
     report.files.append(found)
     progress.step("verify-files", f"{stores.name}: reading the list of files", unit="objects")
     with closing(_RecordingCatalogue(stores)) as catalogue:
@@ -383,7 +384,7 @@ async def verify_set(stores: SetStores, report: VerifyReport, progress: Progress
             remedy = error.hint or "`threefold store scrub` repairs it if a store that is away has a copy"
             report.problems.append(unrestorable("unreadable", where, error.message, remedy))
             if isinstance(error, Damaged):
-                report.lost.append(object_keys.prefix(object_keys.MANIFESTS, stores.name))
+                report.lost.append(set_keys.prefix(set_keys.MANIFESTS, stores.name))
             return
         if not catalogue.summary.branches:
             found.incomplete = f"the stores have no files of {stores.name} yet"

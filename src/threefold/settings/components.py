@@ -43,7 +43,7 @@ from threefold.settings.no_credentials import (
     missing_identity,
 )
 from threefold.settings.sections.sections import Settings, Site
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
@@ -51,7 +51,7 @@ from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.new_keys import KeyFollower
 from threefold.storage.stores.observed import ObservedStore
-from threefold.storage.stores.opening import StoreConfig, await_turns, open_store, shares_objects
+from threefold.storage.stores.open_store import StoreConfig, await_turns, open_store, shares_objects
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.traffic.traffic_recorder import TrafficRecorder
 

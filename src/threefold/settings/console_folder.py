@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel import local_files
-from threefold.settings.sections.web import ConsoleSection
+from threefold.settings.sections.web_sections import ConsoleSection
 
 STATE_DIR: Final = Path("/var/lib/threefold")
 

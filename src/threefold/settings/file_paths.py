@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
 
 

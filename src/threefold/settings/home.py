@@ -19,7 +19,7 @@ from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.sections import IF_LOST
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 
 SUPERUSER = "postgres"
 REPLICATION_USER = "threefold"

@@ -20,7 +20,7 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.notes import StoreAway
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of

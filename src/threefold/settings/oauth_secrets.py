@@ -7,7 +7,7 @@ from pathlib import Path
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols.oauth import OAuthCredentials
-from threefold.settings.sections.mail_oauth import OAuth
+from threefold.settings.sections.oauth_sections import OAuth
 from threefold.settings.sections.sections import CrmSettings, Settings
 
 

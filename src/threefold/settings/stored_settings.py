@@ -33,13 +33,13 @@ from pydantic_settings import EnvSettingsSource
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, ThreefoldError
-from threefold.settings.sections.alerts import REFERENCE_PREFIXES
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.toml_tables import Tables, with_keys_switched_on
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.object_keys import DOCUMENTS
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_keys
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 WITHHELD: Final = "(not stored: it contains a secret)"
 _DSN_SECRETS: Final = ("password", "secret", "scram_")  # parts of the names of libpq's keywords

@@ -7,8 +7,8 @@ from pathlib import Path
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
-from threefold.settings.sections.desk import DeskSection
-from threefold.settings.sections.web import WebServer
+from threefold.settings.sections.desk_section import DeskSection
+from threefold.settings.sections.web_sections import WebServer
 from threefold.ui.web import web_server
 
 

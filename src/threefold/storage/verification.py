@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import open_object
-from threefold.storage.files import objects as file_objects
+from threefold.storage.files import set_objects as file_objects
 from threefold.storage.kinds import LASTING_BEACONS, kind_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.documents import open_document
 from threefold.storage.quorum.objects import Codec, LogObject
 from threefold.storage.quorum.validation import check_log_object
 from threefold.storage.vault import delete_intents, manifest, pack
-from threefold.storage.vault.validation import check_object
+from threefold.storage.vault.vault_validation import check_object
 
 
 def verify_object(

@@ -27,7 +27,7 @@ from threefold.postgres.server.process import Server
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.settings.components import Components, journal_of, open_parts
 from threefold.settings.home import Home
-from threefold.storage.server.serve import create_bucket
+from threefold.storage.server.server_process import create_bucket
 from threefold_crm.demo.customers import FILED, Customers, QuestionsVerdict
 from threefold_crm.demo.narrator import Narrator, Picture
 from threefold_crm.edge.device_client import DeviceClient

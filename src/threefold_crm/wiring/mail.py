@@ -9,7 +9,7 @@ from pathlib import Path
 from threefold.kernel.clock import Clock
 from threefold.kernel.protocols.oauth import Tokens
 from threefold.settings.oauth_secrets import credentials_of
-from threefold.settings.sections.crm import host_and_port
+from threefold.settings.sections.crm_sections import host_and_port
 from threefold.settings.sections.sections import CrmSettings
 from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import read_only_state

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 from threefold.cli.catch_up.options import CatchUpOptions
 from threefold.cli.catch_up.run import catch_up
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections.failover import CatchUpSection
+from threefold.settings.sections.failover_sections import CatchUpSection
 
 LOCAL = ["http://127.0.0.1:1"]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from threefold.cli.recover.files import EarlyStart, FilesOutcome, sets_that_may_follow
+from threefold.cli.recover.recovered_files import EarlyStart, FilesOutcome, sets_that_may_follow
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import NoProgress

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from threefold.cli.recover.files import FilesOutcome
+from threefold.cli.recover.recovered_files import FilesOutcome
 from threefold.protect.files.restoring.restore_result import Restored
 from threefold.recover.files.files_request import RecoveredSet
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from threefold.cli.recover.files import up_step
+from threefold.cli.recover.recovered_files import up_step
 from threefold.host.up.up_lock import hold_up_lock
 from threefold.settings.sections.sections import load_tables
 

@@ -25,7 +25,7 @@ from threefold.settings.components import store_configs
 from threefold.settings.no_credentials import credential_remedies, credential_warnings
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import to_text, with_store
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.upkeep.scrub.inventory import StoreStatus, _measure_latency
 
 

@@ -20,7 +20,7 @@ from tests.support.crm.edge_client import Answer
 from tests.support.crm.sent_files import MULTIPART, SVG, multipart, picture
 from tests.support.waiting import Polls
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import Page
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES

@@ -14,7 +14,7 @@ from threefold.features.desk.desk_client import DeskClient
 from threefold.features.desk.desk_health import check_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import DeskState
-from threefold.settings.sections.desk import DeskSection
+from threefold.settings.sections.desk_section import DeskSection
 
 NOW = 1_800_000_000.0
 FRESH = DeskState("acme", 3, heard_at=NOW, fed_at=NOW - 2 * 3600)

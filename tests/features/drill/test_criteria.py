@@ -23,7 +23,7 @@ from threefold.features.drill.result_words import summary
 from threefold.kernel.lsn import Lsn
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.sections.drill import DrillPlan, DrillSection
+from threefold.settings.sections.drill_section import DrillPlan, DrillSection
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", DrillScope("crm"), Criteria("", ""))

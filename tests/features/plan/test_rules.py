@@ -32,7 +32,7 @@ from threefold.features.plan.plan_copies import ServerPosition
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.web.plan_visit import with_phone_links
 from threefold.kernel.errors import Unavailable
-from threefold.settings.sections.web import PlanSection
+from threefold.settings.sections.web_sections import PlanSection
 from threefold_crm.readiness.incidents import measures
 
 

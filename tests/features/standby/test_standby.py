@@ -23,8 +23,8 @@ from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.binaries import major_of
 from threefold.recover.folder.marker import MARKER
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.quorum.object_keys import timeline_key
-from threefold.storage.quorum.timelines import seal_history
 
 
 async def _feed_changes_no_settings(standby: Standby) -> bool:

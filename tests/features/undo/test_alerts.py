@@ -12,7 +12,7 @@ from threefold.features.undo.alerts.beacon import WatchState
 from threefold.features.undo.records_results import TableCounts
 from threefold.health.status.watcher import watcher_of
 from threefold.kernel.errors import Unavailable
-from threefold.settings.sections.alerts import AlertsSection
+from threefold.settings.sections.alerts_section import AlertsSection
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -16,7 +16,7 @@ from threefold.storage.room import Room, decode_room
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.observed import ObservedStore
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 
 GB = 10**9
 

@@ -22,7 +22,7 @@ from tests.support.sites.drill_reports import drill_result
 from tests.support.sites.protect_process import Process, until
 from tests.support.sites.two_sites import AWAY, THIRD, TwoSites, two_sites
 from threefold.features.drill.reports_wiring import archive_of
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
 

@@ -39,7 +39,7 @@ from threefold.recover.before.find_systems import SystemSearch
 from threefold.recover.sheet.recovery_sheet import has_sheet, write_sheet
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.components import open_stores
-from threefold.settings.sections.drill import DrillPlan
+from threefold.settings.sections.drill_section import DrillPlan
 from threefold.settings.sections.sections import Settings, load, section_of
 from threefold.settings.sections.toml_tables import to_text, with_keys_switched_on
 from threefold.settings.sections.values import warn_of_secret

@@ -21,7 +21,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rate, Rates
-from threefold.settings.sections.snapshot import SnapshotSection
+from threefold.settings.sections.snapshot_sections import SnapshotSection
 from threefold.storage.vault.manifest import Summary
 
 pytestmark = pytest.mark.usefixtures("virtual_time", "rare_polls")

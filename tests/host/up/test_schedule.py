@@ -16,7 +16,7 @@ from threefold.host.up.schedule import JOBS, Job, Schedule
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.settings.sections.drill import DrillSection
+from threefold.settings.sections.drill_section import DrillSection
 
 __all__ = ["virtual_time"]  # a fixture
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -12,7 +12,7 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import own
 from tests.support.docs.pages import blocks
 from tests.support.sites.calls import kamailio, needs_kamailio
-from threefold.settings.sections.failover import CallsSection
+from threefold.settings.sections.failover_sections import CallsSection
 
 PAGE = "docs/howto/switch-calls.md"
 RING_S = 20.0

@@ -11,7 +11,7 @@ from tests.support.docs.pages import blocks
 from tests.support.docs.terminal import terminal
 from tests.support.ports import free_port
 from tests.support.sites.offsite_plan import plan_site
-from threefold.settings.sections.web import PlanSection
+from threefold.settings.sections.web_sections import PlanSection
 
 PAGE = "docs/howto/keep-the-plan-at-hand.md"
 

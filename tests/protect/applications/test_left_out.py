@@ -23,8 +23,8 @@ from threefold.protect.applications.known_applications import Application, prese
 from threefold.protect.applications.left_out import Coverage
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.reports.check_results import Check
-from threefold.settings.sections.files import FileSet
-from threefold.storage.files import object_keys
+from threefold.settings.sections.files_section import FileSet
+from threefold.storage.files import set_keys
 
 __all__ = ["world"]  # a fixture
 
@@ -117,7 +117,7 @@ async def test_the_leader_reports_a_forgotten_set_until_it_is_known_to_be_accept
         return node
 
     for store in world.stores.values():
-        await store.write(object_keys.numbered(object_keys.RUNS, "uploads", 1), b"claim")
+        await store.write(set_keys.numbered(set_keys.RUNS, "uploads", 1), b"claim")
     leader = lead()
     assert await world.after(60) == ["left-out/set/uploads began"]
     assert (leader.state(), leader.value("protected")) == ("degraded", True)

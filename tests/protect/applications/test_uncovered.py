@@ -12,7 +12,7 @@ from threefold.protect.applications.known_applications import Application, prese
 from threefold.protect.applications.uncovered import find_uncovered
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.wiring.files_rows import coverage_of
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 
 ODOO = [Application(presets()["odoo"], name) for name in ("acme", "branch")]
 

@@ -12,7 +12,7 @@ from tests.support.sites.protect_process import site, until
 from tests.support.storage.files import stored_contents, write_files
 from threefold.protect.files.wiring.agent_wiring import set_stores
 from threefold.protect.reports.files_beacon import find_agent
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 
 pytestmark = pytest.mark.slow
 BOTH = "FIRST 2 (threefold, threefold_files)"
@@ -29,7 +29,7 @@ async def check_that_one_store_is_too_few(here, upload):
     async with here.parts() as parts:
 
         async def entries():
-            return len((await parts.stores["S3"].list(object_keys.prefix(object_keys.JOURNAL, "attachments"))).objects)
+            return len((await parts.stores["S3"].list(set_keys.prefix(set_keys.JOURNAL, "attachments"))).objects)
 
         async def has_new_entry():
             return await entries() > before

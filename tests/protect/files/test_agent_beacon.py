@@ -15,7 +15,7 @@ from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent, write_agent
-from threefold.storage.files.object_keys import RUNS
+from threefold.storage.files.set_keys import RUNS
 
 
 @pytest.mark.parametrize(("has_successor", "host"), [(True, "other"), (False, "own")])

@@ -19,10 +19,10 @@ from threefold.protect.files.sources import folder_source, mounts
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import parse_mounts
 from threefold.protect.files.storing import reviews
-from threefold.storage.files import attributes
+from threefold.storage.files import extended_attributes
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.file_version import Flag
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Flag
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 BIND_PORTS = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
@@ -139,7 +139,7 @@ async def test_a_capability_that_the_stores_lack_goes_only_with_a_wrong_owner(
 
     write_files(root := tmp_path / "root", {"program": b"1"})
     (program := root / "program").chmod(0o750)
-    os.setxattr(program, attributes.CAPABILITY, BIND_PORTS)
+    os.setxattr(program, extended_attributes.CAPABILITY, BIND_PORTS)
     async with keeping(stores := memory_set(), root, gate=gate):
         stored = program.stat()
     if change == "mode and time":
@@ -147,7 +147,7 @@ async def test_a_capability_that_the_stores_lack_goes_only_with_a_wrong_owner(
         os.utime(program, (1, 1))
     elif change != "nothing":
         os.chown(program, 4001, 4001)
-        os.setxattr(program, attributes.CAPABILITY, BIND_PORTS)
+        os.setxattr(program, extended_attributes.CAPABILITY, BIND_PORTS)
     if change == "owner that cannot be set":
         monkeypatch.setattr(os, "fchown", refused)
     before = program.stat()
@@ -192,7 +192,9 @@ async def test_a_volume_keeps_its_numbers_also_in_acls_and_a_difference_is_said(
     tmp_path: Path, source: str, flags: int, option: str | None, number: int
 ) -> None:
     written = WrittenSet(source=source)
-    packed = attributes.pack({attributes.ACCESS_ACL: acl(4242), attributes.AclAccount("user", 4242).key: b"root"})
+    packed = extended_attributes.pack(
+        {extended_attributes.ACCESS_ACL: acl(4242), extended_attributes.AclAccount("user", 4242).key: b"root"}
+    )
     fields = {"user": b"root", "uid": 4242, "mode": 0o4660, "flags": flags | Flag.ATTRIBUTES_READ, "attributes": packed}
     await written.store({b"": FOLDER, b"a": b"1"}, **fields)
     done = await _restore(written.stores, tmp_path / "t", owners=option)

@@ -22,10 +22,10 @@ from threefold.protect.files.sources.bucket_source import BucketSource
 from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.settings.sections.sections import load
-from threefold.storage.files.version import sort_key
+from threefold.storage.files.file_version import sort_key
 from threefold.storage.stores.address import location_of
 from threefold.storage.stores.clients import provider_client
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import CreateResult
 
 _FOLDER = "folder"

@@ -13,7 +13,7 @@ from threefold.protect.files.sources.path_changes import Stamp
 from threefold.protect.files.storing.batch import time_of_change
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.file_version import Kind, Version
 
 SECOND_US, SECOND_NS = 10**6, 10**9
 SCAN = Stamp(0, 200 * SECOND_US, False, 100 * SECOND_US)  # the agent was down from second 100 to 200

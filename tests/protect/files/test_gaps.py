@@ -16,7 +16,7 @@ from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.watching import observer
 from threefold.storage.files.choice import Moment
-from threefold.storage.files.objects import SetNotice, add_notices
+from threefold.storage.files.set_objects import SetNotice, add_notices
 
 LOG = os.urandom(300_000)
 

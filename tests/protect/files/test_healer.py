@@ -14,7 +14,7 @@ from threefold.protect.files.restoring.lost_content import assess_set
 from threefold.protect.reports import lost_data, lost_data_signal
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, write_agent
 from threefold.protect.reports.lost_data import FILES, INTACT, read_integrity, record_integrity
-from threefold.storage.files import object_keys, packing
+from threefold.storage.files import pack_writer, set_keys
 from threefold.storage.files.catalogue import LostListError
 from threefold.storage.files.choice import Horizon
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
@@ -29,7 +29,7 @@ CONTENT = {"a": os.urandom(50_000), "folder/b": os.urandom(9000)}
 
 @pytest.fixture
 def stores(monkeypatch, tmp_path):
-    monkeypatch.setattr(packing, "_INLINE_BYTES", 0)
+    monkeypatch.setattr(pack_writer, "_INLINE_BYTES", 0)
     monkeypatch.setattr(lost_data, "_READ_BACK_S", 0)
     monkeypatch.setattr(lost_data_signal, "_TICK_S", 0.01)
     monkeypatch.setattr(lost_data_signal, "_FIRST_RETRY_S", 0.05)
@@ -103,7 +103,7 @@ async def test_damage_that_the_servers_report_is_healed_and_silence_is_no_loss(s
 
 @pytest.mark.parametrize("compacted", [False, True])
 async def test_a_set_without_its_beginning_is_lost_until_the_agent_restarts(stores, tmp_path, compacted):
-    await stores.claim(object_keys.RUNS)
+    await stores.claim(set_keys.RUNS)
     assert await report(stores) == INTACT
     async with keeping(stores, tmp_path) as running:
         await running.commit()
@@ -138,7 +138,7 @@ async def test_after_a_lost_entry_the_next_run_stores_all_files(stores, tmp_path
     async with keeping(stores, tmp_path, heals=True) as running:
         write_files(tmp_path, {"c": b"new"})
         await running.commit()
-        key = object_keys.slot_key(stores.name, 1, 1)
+        key = set_keys.slot_key(stores.name, 1, 1)
         if answer is ABSENT:
             lose(stores, key)
         for store in stores.stores.values():
@@ -231,7 +231,7 @@ async def test_a_set_without_any_object_is_lost_until_it_has_a_new_name(stores, 
 @pytest.mark.parametrize("earlier_runs", [0, 2])
 async def test_a_restart_after_the_loss_of_all_objects_ignores_the_old_run(stores, tmp_path, earlier_runs):
     for _ in range(earlier_runs):
-        await stores.claim(object_keys.RUNS)
+        await stores.claim(set_keys.RUNS)
     async with keeping(stores, tmp_path) as running:
         for size in range(4):
             lose(stores, "files/")

@@ -29,9 +29,9 @@ from threefold.protect.files.watching.observer import ObservedPrimary, Protected
 from threefold.storage.files import set_stores
 from threefold.storage.files.choice import Horizon, Moment, RecoveryRecord
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
+from threefold.storage.files.file_version import time_of
 from threefold.storage.files.journal_writer import fence
-from threefold.storage.files.object_keys import RUNS
-from threefold.storage.files.version import time_of
+from threefold.storage.files.set_keys import RUNS
 from threefold.storage.stores.store import Unknown
 
 
@@ -322,7 +322,7 @@ async def test_every_confirmed_commit_has_its_files(seed, tmp_path):
 
 @pytest.mark.parametrize("seed", sampled(range(500, 600), quick=0, slow=1))
 async def test_every_confirmed_commit_has_its_files_while_third_copies_are_held_back(seed, tmp_path, monkeypatch):
-    monkeypatch.setattr("threefold.storage.stores.copies.SMALL_BYTES", 0)
+    monkeypatch.setattr("threefold.storage.stores.copy_order.SMALL_BYTES", 0)
     monkeypatch.setattr("threefold.storage.line.uplink.Speed.is_slow_for", lambda *_: True)
     monkeypatch.setattr("threefold.storage.line.sharing.Line._commits_wait", lambda *_: next(is_full))
     monkeypatch.setattr("threefold.storage.line.sharing._MEASURE_INTERVAL_S", 0.001)

@@ -22,8 +22,8 @@ from threefold.protect.files.storing import batch, change_intake, keeper, record
 from threefold.protect.files.watching import observer
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.file_version import Kind
 from threefold.storage.files.journal_writer import fence
-from threefold.storage.files.version import Kind
 
 
 class GatedStore(MemoryStore):

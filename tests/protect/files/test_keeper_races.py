@@ -16,8 +16,8 @@ from threefold.protect.files.watching.observer import ObservedPrimary, Protected
 from threefold.storage.files import compaction
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment
-from threefold.storage.files.version import Version, encode
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.files.file_version import Version, encode
+from threefold.storage.quorum.log_parts import line_of
 
 FILES = {"keep": b"k", **{f"folder/{n}": b"%d" % n for n in range(8)}}
 

@@ -14,7 +14,7 @@ from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.storage.files.journal_writer import JournalWriter
-from threefold.storage.files.objects import JournalEntry
+from threefold.storage.files.set_objects import JournalEntry
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 

@@ -16,7 +16,7 @@ from threefold.protect.files.sources.workers import Worker
 from threefold.protect.files.storing.change_intake import ChangeBacklog
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.storage.files.choice import NO_LIMIT
-from threefold.storage.files.version import Version, encode, sort_key
+from threefold.storage.files.file_version import Version, encode, sort_key
 from threefold.storage.files.version_table import BlockTable
 
 FILES = {f"{folder}/{number}": b"old" for folder in "abcdefghi" for number in range(9)}

@@ -20,8 +20,8 @@ from threefold.protect.files.restoring import target_disk as restore_disk
 from threefold.protect.files.restoring.files_restore import Existing
 from threefold.protect.files.restoring.writer import ContentWriter
 from threefold.protect.files.sources.workers import Worker
-from threefold.storage.files import attributes
-from threefold.storage.files.version import Flag
+from threefold.storage.files import extended_attributes
+from threefold.storage.files.file_version import Flag
 
 PARENT = """
 import sys
@@ -48,7 +48,7 @@ def by_threads(monkeypatch):
 
 async def test_processes_write_the_small_files_and_report_what_went_wrong(tmp_path, workers, by_threads):
     written = await _stored()
-    lacking = attributes.pack({attributes.LEFT_OUT: b"user.large"})
+    lacking = extended_attributes.pack({extended_attributes.LEFT_OUT: b"user.large"})
     await written.store({b"marked": b"m"}, mode=0o640, flags=Flag.ATTRIBUTES_READ, attributes=lacking)
     await written.damage(b"1")
     await written.damage(b"22", "S1", "S2")

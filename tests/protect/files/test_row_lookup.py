@@ -28,7 +28,7 @@ from threefold.protect.files.storing.row_lookup import LookupPauses, Ready, RowL
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import coverage_of, references_by_database, row_source
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, write_agent
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
 
 PACE = LookupPauses(first_s=0, second_look_s=0.123, poll_s=0.01)

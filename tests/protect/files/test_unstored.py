@@ -14,7 +14,7 @@ from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing import change_intake, keeper
 from threefold.protect.files.watching import observer
 from threefold.protect.files.wiring.files_secrets import all_excluded, store_keys, withheld
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.set_stores import SetStores

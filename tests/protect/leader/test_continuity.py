@@ -24,7 +24,7 @@ from threefold.protect.leader.part_snapshot import recoverable_range
 from threefold.protect.leader.snapshot_process import error_of
 from threefold.protect.primary.primary_facts import base_unit
 from threefold.storage.quorum.history import EarlierPart, Span
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.vault.manifest import Summary
 
 SECOND = parse_history(2, b"1\t0/64\tno recovery target specified\n")

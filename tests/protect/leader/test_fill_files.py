@@ -12,8 +12,8 @@ from threefold.kernel.errors import Fenced
 from threefold.protect.leader.fill import FillResult, fill
 from threefold.protect.leader.store_replacement import JoiningStore
 from threefold.storage.files.compaction import compact
-from threefold.storage.files.object_keys import slot_key
-from threefold.storage.files.objects import JournalEntry, encode_entry, encode_marker
+from threefold.storage.files.set_keys import slot_key
+from threefold.storage.files.set_objects import JournalEntry, encode_entry, encode_marker
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import ObjectStore

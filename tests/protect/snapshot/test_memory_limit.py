@@ -7,7 +7,7 @@ from pydantic import ValidationError
 
 from threefold.kernel.errors import Refused
 from threefold.kernel.machine.snapshot_memory import MIN_LIMIT_BYTES, buffers_within
-from threefold.settings.sections.snapshot import SnapshotSection
+from threefold.settings.sections.snapshot_sections import SnapshotSection
 
 
 def test_sizes_are_read_as_people_write_them() -> None:

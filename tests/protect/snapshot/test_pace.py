@@ -16,7 +16,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, until
 from threefold.kernel.clock import SystemClock
 from threefold.protect.snapshot.snapshot_packer import SnapshotPace
-from threefold.settings.sections.snapshot import SnapshotSection
+from threefold.settings.sections.snapshot_sections import SnapshotSection
 from threefold.storage.line.carrier import announce
 from threefold.storage.line.sharing import the_line
 from threefold.storage.line.tcp_flows import TcpFlow, TcpFlows

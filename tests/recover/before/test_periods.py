@@ -13,7 +13,7 @@ from threefold.recover.plan.log_histories import part_for
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Time
 from threefold.storage.quorum.history import EarlierPart, Span
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.vault.chunk_store import SnapshotCatalogue
 from threefold.storage.vault.manifest import Summary
 

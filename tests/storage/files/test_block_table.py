@@ -7,7 +7,7 @@ import pytest
 
 from threefold.kernel.errors import Damaged
 from threefold.storage.files import version_table
-from threefold.storage.files.version import Kind, Version, encode, sort_key, split, split_all
+from threefold.storage.files.file_version import Kind, Version, encode, sort_key, split, split_all
 from threefold.storage.files.version_table import BlockTable, VersionTable
 
 PATHS = sorted([b"", b"a", b"a-", b"\xff", *(b"%c/%d" % (c, n) for c in b"abc" for n in range(40))], key=sort_key)

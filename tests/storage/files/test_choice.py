@@ -18,8 +18,8 @@ from threefold.storage.files.choice import (
     as_tree,
     new_branch,
 )
-from threefold.storage.files.version import Kind, Version, time_of
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.files.file_version import Kind, Version, time_of
+from threefold.storage.quorum.log_parts import line_of
 
 BRANCHES = {1: Branch(1, 1, 0, 0, 0)}
 TARGET = Moment(0, 1, (), 100, 100, time_of(1000 * 10**6), time_of(1000 * 10**6))

@@ -10,17 +10,17 @@ from tests.support.storage.files import keeping, memory_set, store_folder, store
 from tests.support.storage.memory import MemoryStore
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Fenced, Unavailable, UnknownMasterKey
-from threefold.storage.files import object_keys, set_stores
+from threefold.storage.files import set_keys, set_stores
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Horizon, Moment
 from threefold.storage.files.compaction import compact, settled_manifest, unneeded
 from threefold.storage.files.journal_writer import JournalWriter, fence
-from threefold.storage.files.objects import JournalEntry, check_object, encode_marker, is_seal, joined
+from threefold.storage.files.set_objects import JournalEntry, check_object, encode_marker, is_seal, joined
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import Unknown
 
-LAST = object_keys.slot_key("attachments", 1, 2)
-NEXT = object_keys.slot_key("attachments", 2, 0)
+LAST = set_keys.slot_key("attachments", 1, 2)
+NEXT = set_keys.slot_key("attachments", 2, 0)
 FILES = {"first": b"1", "second": b"2"}
 
 
@@ -118,7 +118,7 @@ async def test_seals_and_claims_are_never_unneeded_and_nothing_is_while_a_later_
     staying = objects.keys() - unneeded("attachments", *await settled_manifest(stores), objects)
     assert [is_seal(key, objects[key], stores.keyring) for key in staying if "/journal/" in key] == [True]
     assert sum("/runs/" in key or "/claims/" in key for key in staying) == 3
-    await stores.claim(object_keys.CLAIMS)
+    await stores.claim(set_keys.CLAIMS)
     assert await settled_manifest(stores) is None
 
 
@@ -159,8 +159,8 @@ async def test_every_changed_byte_and_another_key_are_detected(stores):
 async def test_stray_files_at_the_next_keys_stop_neither_an_agent_nor_the_next_one(stores, tmp_path, content):
     s1, s2, _ = stores.stores.values()
     body = s1.objects[LAST] if content == "copy" else b"stray" * 99
-    strays = [object_keys.slot_key("attachments", run, slot) for run in (1, 2, 3) for slot in (1, 3, 99)]
-    strays += [object_keys.numbered(kind, "attachments", 3) for kind in ("runs", "claims", "manifests")]
+    strays = [set_keys.slot_key("attachments", run, slot) for run in (1, 2, 3) for slot in (1, 3, 99)]
+    strays += [set_keys.numbered(kind, "attachments", 3) for kind in ("runs", "claims", "manifests")]
     s1.objects = dict.fromkeys(strays, body) | s1.objects
     files = dict(FILES)
     for agent in range(2):
@@ -204,8 +204,8 @@ async def test_a_stray_file_and_a_lost_store_are_no_take_over_and_the_next_run_g
         await writer.wait_for_slots(1)
     assert writer.settled == 0
 
-    stores.stores["S1"].objects[object_keys.numbered("runs", "attachments", 2)] = b"stray"
-    first = object_keys.numbered("runs", "attachments", 1)
+    stores.stores["S1"].objects[set_keys.numbered("runs", "attachments", 2)] = b"stray"
+    first = set_keys.numbered("runs", "attachments", 1)
     for name in ("S1", "S2"):
         stores.stores[name].objects[first] = encode_marker(first, stores.keyring, stores.nonce())
     with pytest.raises(Unavailable, match="runs/attachments/00000002 is damaged on S1"):

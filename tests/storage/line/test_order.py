@@ -12,7 +12,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.storage.line.carrier import Rules, Urgency, is_watched, report_progress
 from threefold.storage.line.sharing import background_rules, in_background, the_line
-from threefold.storage.stores.copies import awaited_bytes
+from threefold.storage.stores.copy_order import awaited_bytes
 from threefold.storage.vault.uploads import create_with_retry
 
 pytestmark = pytest.mark.usefixtures("virtual_time")

@@ -13,8 +13,8 @@ from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.line.sharing import the_line
-from threefold.storage.stores.copies import create_in_background
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.copy_order import create_in_background
+from threefold.storage.stores.open_store import open_store
 
 pytestmark = pytest.mark.skipif(bool(missing_requirement()), reason=missing_requirement())
 

@@ -13,11 +13,11 @@ from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.constants import WINDOW
 from threefold.storage.quorum.dispatcher import Encode, Encoded, Send
 from threefold.storage.quorum.history import encode_start
-from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.object_keys import bundle_key
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.requests import Create, Read
 from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.writer_limits import AppenderLimits
 from threefold.storage.stores.store import CreateResult, Unknown
 
 _CODEC = Codec(Keyring(bytes(32)), 7)

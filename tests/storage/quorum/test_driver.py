@@ -17,11 +17,11 @@ from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import encode_start
-from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.quorum.objects import Codec, CompressedWal, Header, ObjectKind
 from threefold.storage.quorum.requests import FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.writer_limits import AppenderLimits
 from threefold.storage.stores.store import ABSENT, Gone, Unknown
 
 _TIMEOUT_S = 0.5

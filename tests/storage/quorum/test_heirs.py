@@ -10,9 +10,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.heirs import Heir, Heirs, barring_heir, with_heir
 from threefold.storage.quorum.history import EarlierPart, Span, decode_start, earlier_parts, encode_start, heirs_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
-from threefold.storage.quorum.parts import line_of
 from threefold.storage.quorum.start import opening_of_part
 
 A, B = Heir("a", "a", 3, ready=True, epoch=5), Heir("b", "b", 3, ready=True, epoch=6)

@@ -19,12 +19,12 @@ from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import Span, encode_start
+from threefold.storage.quorum.history_files import open_history, seal_history
 from threefold.storage.quorum.objects import SEAL_BYTES, Codec, Header, ObjectKind
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.quorum.requests import Create, Read
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.timelines import open_history, seal_history
 from threefold.storage.stores.store import CreateResult
 
 M0, M1 = bytes(range(32)), bytes(range(60, 92))

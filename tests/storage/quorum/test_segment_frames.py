@@ -16,10 +16,10 @@ from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.builder import SegmentBuilder, SettledWal
 from threefold.storage.quorum.dispatcher import Encode, Encoded
 from threefold.storage.quorum.history import encode_start
-from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.line_budget import LineLimits
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, CompressedWal, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.writer_limits import AppenderLimits
 from threefold.storage.stores.store import CreateResult
 
 WRITER = "0a" * 16

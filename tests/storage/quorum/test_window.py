@@ -22,11 +22,11 @@ from threefold.storage.quorum.constants import WIDE_WINDOW, WINDOW
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.heirs import Heir
 from threefold.storage.quorum.history import EarlierPart, Span, earlier_parts, encode_start, membership_of, window_of
-from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.objects import Codec, Header, LogObject, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.takeover import take_over
+from threefold.storage.quorum.writer_limits import AppenderLimits
 
 SCOPE = Scope(("S1", "S2", "S3"), Codec(Keyring(bytes(32)), 7), "0a" * 16)
 START = Header(ObjectKind.START, 1, 0, SCOPE.writer, 1)

@@ -9,7 +9,7 @@ import google_crc32c
 import pytest
 
 from threefold.storage.server.blobs import Blobs
-from threefold.storage.server.entries import BLOCK_BYTES
+from threefold.storage.server.object_metadata import BLOCK_BYTES
 
 
 @pytest.mark.parametrize("max_piece", [700, 70_000, 3 * BLOCK_BYTES])

@@ -8,7 +8,7 @@ import pytest
 from bench.tls import make_certificate
 
 from tests.support.storage.server_process import BUCKET, KEY, SECRET
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import CreateResult, Unknown
 
 

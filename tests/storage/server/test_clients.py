@@ -29,10 +29,10 @@ from tests.support.storage.clients import open_boto, open_obstore
 from tests.support.storage.server_process import BUCKET, Launch
 from tests.support.waiting import HANG_S, delay_thread
 from threefold.kernel.errors import Refused
-from threefold.storage.server.app import FREE_FAILURES, HOLD_FIRST_S
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 from threefold.storage.server.http import CONNECTIONS_MAX
-from threefold.storage.server.serve import ServeConfig, serve
+from threefold.storage.server.s3_api import FREE_FAILURES, HOLD_FIRST_S
+from threefold.storage.server.server_process import ServeConfig, serve
 
 ODD_KEYS = ["a b/c+d", "ä/€/😀", "x%2Fy", "tilde~dots..", "q?a=b&c#d", "..."]
 SIZES = [0, 1, 8192, 64 << 10, (64 << 10) + 1, 3 << 20]

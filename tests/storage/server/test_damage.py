@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.storage.engines import fill_journal, get, journal_files, open_engine, put
 from threefold.kernel.errors import Damaged
-from threefold.storage.server.compaction import compact_oldest
+from threefold.storage.server.journal_compaction import compact_oldest
 from threefold.storage.server.journal_format import PAGE
 from threefold.storage.server.s3 import S3Error
 

@@ -16,14 +16,14 @@ import pytest
 from tests.support.storage.engines import crash, get, open_engine, put
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.storage.server import disk
-from threefold.storage.server.app import App, AppOptions
-from threefold.storage.server.disk import NoNextFile
+from threefold.storage.server import durable_io
+from threefold.storage.server.durable_io import NoNextFile
 from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.journal_file import JournalFile
 from threefold.storage.server.journal_format import FileHeader, scan
 from threefold.storage.server.s3 import S3Error
-from threefold.storage.server.sigv4 import AccessKeyPair, Verifier
+from threefold.storage.server.s3_api import App, AppOptions
+from threefold.storage.server.signature_check import AccessKeyPair, Verifier
 
 
 async def test_path_of_a_lost_data_folder_is_not_in_responses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -93,10 +93,10 @@ def test_scan_of_an_empty_file_is_fast() -> None:
 
 def test_new_folder_and_its_parents_are_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced = []
-    monkeypatch.setattr(disk, "sync_folder", synced.append)
+    monkeypatch.setattr(durable_io, "sync_folder", synced.append)
     folder = tmp_path / "a" / "b" / "c"
-    disk.make_folder(folder)
+    durable_io.make_folder(folder)
     assert synced == [tmp_path, tmp_path / "a", tmp_path / "a" / "b"]
     assert folder.stat().st_mode & 0o777 == 0o700
-    disk.make_folder(folder)
+    durable_io.make_folder(folder)
     assert len(synced) == 3

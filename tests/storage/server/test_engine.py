@@ -23,11 +23,11 @@ from tests.support.waiting import HANG_S, run_ready_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.bulk_file import BulkFile
 from threefold.kernel.errors import Refused
-from threefold.storage.server.app import App, AppOptions
-from threefold.storage.server.compaction import compact_oldest
 from threefold.storage.server.http import IncomingRequest
+from threefold.storage.server.journal_compaction import compact_oldest
 from threefold.storage.server.s3 import Precondition, S3Error
-from threefold.storage.server.sigv4 import AccessKeyPair, Verifier
+from threefold.storage.server.s3_api import App, AppOptions
+from threefold.storage.server.signature_check import AccessKeyPair, Verifier
 
 KEYS = st.sampled_from(["a", "b", "c/d", "c/e", "ä"])
 BODIES = st.one_of(st.binary(max_size=50), st.integers(0, 1000).map(lambda n: b"x" * n), st.just(b"large" * 300))

@@ -25,7 +25,7 @@ from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.observed import ObservedStore
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.s3_direct import DirectS3
 
 NAMES = ("S1", "S2", "S3")

@@ -13,8 +13,8 @@ from tests.support.postgres.cluster import small_disk
 from tests.support.storage.server_process import BUCKET, KEY, SECRET, StorageProcess
 from tests.support.storage.stored_data import T0
 from tests.support.waiting import Polls
-from threefold.storage.files import object_keys as file_keys
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.files import set_keys as file_keys
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.reserve import ask_room, keep_reserves
 from threefold.storage.stores.store import CreateResult, Full, ObjectStore, list_keys
 from threefold.storage.vault.delete_intents import Mark

@@ -20,7 +20,7 @@ from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys
 from threefold.settings.components import open_stores
 from threefold.settings.no_credentials import missing_identity
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.storage.stores import new_keys
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY

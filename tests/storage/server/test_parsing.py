@@ -17,7 +17,7 @@ from tests.support.storage import store_servers as servers
 from tests.support.storage.store_servers import Server
 from threefold.storage.server import s3
 from threefold.storage.server.s3 import S3Error
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT
 
 NOW = datetime(2026, 11, 22, tzinfo=UTC)

@@ -14,7 +14,7 @@ from threefold.kernel.errors import Damaged
 from threefold.storage.quorum import object_keys, recovery_reader
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.quorum.slot_view import Keep
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page
 
 Stores = dict[str, ObjectStore]

@@ -67,15 +67,15 @@ async def test_records_in_the_page_cache_are_written_again_before_they_are_serve
     await put(engine, "k", b"only in memory?")
     await crash(engine)
     written = []
-    from threefold.storage.server import replay
+    from threefold.storage.server import journal_replay
 
-    real = replay.write_all
+    real = journal_replay.write_all
 
     def recording(fd: int, data: bytes, position: int) -> None:
         written.append(data)
         real(fd, data, position)
 
-    monkeypatch.setattr(replay, "write_all", recording)
+    monkeypatch.setattr(journal_replay, "write_all", recording)
     engine = await open_engine(tmp_path)
     assert any(b"only in memory?" in data for data in written)
     await engine.close()
@@ -101,15 +101,15 @@ async def test_crash_between_two_journal_files_loses_nothing(
         data[found[-1].position :] = bytes(len(data) - found[-1].position)
     first.write_bytes(data)
     written = []
-    from threefold.storage.server import replay
+    from threefold.storage.server import journal_replay
 
-    real = replay.write_all
+    real = journal_replay.write_all
 
     def recording(fd: int, data: bytes, position: int) -> None:
         written.append(data)
         real(fd, data, position)
 
-    monkeypatch.setattr(replay, "write_all", recording)
+    monkeypatch.setattr(journal_replay, "write_all", recording)
     for _ in range(2):
         engine = await open_engine(tmp_path)
         assert len(written.pop()) >= found[-1].end - found[-1].batch_start or not ended

@@ -22,17 +22,17 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.file_lock import opened, try_lock
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.stores.connecting import dialer
-from threefold.storage.stores.connecting.dialer import FOLDER_VARIABLE, AttemptLedger, Dialer
-from threefold.storage.stores.connecting.policy import (
+from threefold.storage.stores.connecting.connection_policy import (
     AttemptOutcome,
     CallerRole,
     ConnectionAttempt,
     ServerHistory,
     Streak,
 )
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connecting.dialer import FOLDER_VARIABLE, AttemptLedger, Dialer
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.http_pool import ConnectionPool
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import Unknown
 
 __all__ = ["name_server"]  # a fixture

@@ -16,9 +16,9 @@ from tests.support.waiting import forever
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.stores.connecting import dialer
+from threefold.storage.stores.connecting.connection_policy import AttemptOutcome, CallerRole
 from threefold.storage.stores.connecting.dialer import Dialer
-from threefold.storage.stores.connecting.policy import AttemptOutcome, CallerRole
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 _REPEATS_S = (1, 1, 1, 1, 1, 2, 4)  # between the SYN packets of Linux 6.5 and newer

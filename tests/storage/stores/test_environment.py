@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import ABSENT
 
 # What object_store 0.14 reads when a client is built, in the spellings that it accepts.

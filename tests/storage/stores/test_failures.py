@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from threefold.storage.stores.failures import failure_of
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page, Unknown
 
 

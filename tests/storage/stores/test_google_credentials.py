@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from threefold.kernel.errors import BadInput
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 
 FEDERATED = json.dumps({"type": "external_account", "audience": "a secret", "token_url": "http://127.0.0.1:1"})
 LOGIN = json.dumps({"type": "authorized_user", "client_id": "a", "client_secret": "a secret", "refresh_token": "c"})

@@ -11,7 +11,7 @@ from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores import failures
 from threefold.storage.stores.failures import not_connected, of_status
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import Unknown
 

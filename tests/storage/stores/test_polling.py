@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, create_nowait
 
 ERROR = b"<Error><Code>NoSuchKey</Code></Error>"

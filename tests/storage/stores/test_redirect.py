@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from threefold.kernel.network.http_client import Response
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.redirect import target
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Unknown
 

@@ -6,7 +6,7 @@ import pytest
 
 from threefold.kernel.errors import BadInput
 from threefold.storage.stores.address import StoreConfig, shares_objects
-from threefold.storage.stores.sftp.address import SftpAddress, host_keys, sftp_address
+from threefold.storage.stores.sftp.sftp_address import SftpAddress, host_keys, sftp_address
 
 
 @pytest.mark.parametrize(

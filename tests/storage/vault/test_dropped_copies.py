@@ -8,7 +8,7 @@ import sys
 
 from tests.support.storage.stored_data import CLOCK
 from tests.support.waiting import until
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import CreateResult
 from threefold.storage.vault.uploads import Uploads
 

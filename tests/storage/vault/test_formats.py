@@ -19,7 +19,7 @@ from threefold.storage.vault.chunker import CHUNK_BYTES, Chunker, ChunkNamer
 from threefold.storage.vault.manifest import Directory, File, Manifest, Summary, Tablespace
 from threefold.storage.vault.pack import ChunkLocation, PackBuilder, PackOpener
 from threefold.storage.vault.server_record import Collation, DatabaseNeeds, HbaRule, LogicalSlot, ServerRecord, Setting
-from threefold.storage.vault.validation import check_object
+from threefold.storage.vault.vault_validation import check_object
 
 KEYRING = Keyring(bytes(range(32)))
 OTHER = Keyring(bytes(range(1, 33)))

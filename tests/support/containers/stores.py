@@ -14,7 +14,7 @@ from tests.support.containers.podman import podman
 from tests.support.ports import free_port
 from tests.support.storage.store_servers import KeepingMinio, tutorial_bucket
 from tests.support.waiting import HANG_S, Polls
-from threefold.storage.stores.opening import StoreConfig
+from threefold.storage.stores.open_store import StoreConfig
 
 KEYS = {f"S{number}_{part}": f"{part}-of-the-store-{number}" for number in (1, 2, 3) for part in ("KEY", "SECRET")}
 _SERVE = """

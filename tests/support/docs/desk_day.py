@@ -30,7 +30,7 @@ from tests.support.server_certificates import self_signed
 from tests.support.sites.protect_process import Site, site
 from tests.support.waiting import until
 from tests.system.browser.conftest import FLAGS, chromium
-from threefold.storage.server.serve import create_bucket
+from threefold.storage.server.server_process import create_bucket
 
 MAJOR = 15  # Debian's build, which has Odoo's extension pg_trgm
 AT_SITE = "--config dr/threefold.toml"

@@ -14,7 +14,7 @@ from tests.support import ROOT
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, Cluster, binaries, folder
 from tests.support.sites.protect_process import SYNC, Process, Site, Storage, until
 from threefold.postgres.server.process import Server
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 RELEASED = "3e737fb"
 BEFORE_REGISTRATION = "2d725da"  # knows parts of the log, but no upgrades

@@ -8,8 +8,8 @@ from pathlib import Path
 
 from threefold.kernel.clock import SystemClock
 from threefold.storage.server.engine import Engine, EngineOptions
-from threefold.storage.server.entries import INLINE
 from threefold.storage.server.journal_format import PAGE
+from threefold.storage.server.object_metadata import INLINE
 from threefold.storage.server.s3 import Precondition, S3Error
 
 OPTIONS = EngineOptions(journal_file_bytes=PAGE + 6000, inline_bytes_max=1000, min_free_bytes=0)

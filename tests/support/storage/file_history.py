@@ -14,10 +14,10 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch, Moment
+from threefold.storage.files.file_version import Kind, Version, encode, microseconds
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import Completeness, JournalEntry, JournalSummary
+from threefold.storage.files.set_objects import Completeness, JournalEntry, JournalSummary
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version, encode, microseconds
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.manifest import snapshot_key

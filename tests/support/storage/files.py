@@ -23,8 +23,8 @@ from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment
+from threefold.storage.files.file_version import Kind
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind
 from threefold.storage.quorum.object_keys import FORMAT
 
 KEYRING = Keyring(bytes(range(32)))

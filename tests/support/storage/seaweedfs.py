@@ -24,7 +24,7 @@ from tests.support.storage import products
 from tests.support.storage.store_servers import Server, running
 from tests.support.waiting import Polls, TimedOut
 from threefold.host.init.ports import port_problem
-from threefold.storage.stores.opening import StoreConfig
+from threefold.storage.stores.open_store import StoreConfig
 
 BUCKET = "crm-dr"
 KEY, SECRET = "key", "used on loopback only"

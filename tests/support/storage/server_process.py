@@ -72,9 +72,9 @@ Launch = Callable[..., StorageProcess]
 
 def main() -> None:
     from threefold.kernel.errors import ThreefoldError
-    from threefold.storage.server.app import AppOptions
     from threefold.storage.server.engine import EngineOptions
-    from threefold.storage.server.serve import ServeConfig, create_bucket, serve
+    from threefold.storage.server.s3_api import AppOptions
+    from threefold.storage.server.server_process import ServeConfig, create_bucket, serve
 
     spec = json.loads(sys.argv[1])
     data_dir = Path(spec.pop("data_dir"))

@@ -38,9 +38,9 @@ from tests.support.storage import products
 from tests.support.storage.products import Missing
 from tests.support.waiting import HANG_S, Polls, TimedOut
 from threefold.kernel.network.http_client import HttpRequest, send_blocking
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
-from threefold.storage.server.serve import create_bucket
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
+from threefold.storage.server.server_process import create_bucket
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import ObjectStore, Page
 
 ACCOUNT = "devstoreaccount1"
@@ -133,7 +133,7 @@ def azurite() -> Iterator[Server]:
 _SERVE = """
 import sys
 from pathlib import Path
-from threefold.storage.server.serve import ServeConfig, serve
+from threefold.storage.server.server_process import ServeConfig, serve
 folder, port, *tls = sys.argv[1:]
 cert, key = map(Path, tls) if tls else (None, None)
 serve(ServeConfig(data_dir=Path(folder), port=int(port), tls_cert=cert, tls_key=key))

@@ -21,6 +21,7 @@ from threefold.protect.snapshot.needed_log import SnapshotLog
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.quorum.leader_change import fence, resume
 from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.quorum.objects import Codec
@@ -28,7 +29,6 @@ from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.quorum.trim import trim
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault import pack as packs

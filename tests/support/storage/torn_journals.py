@@ -15,11 +15,11 @@ import pytest
 
 from tests.support.storage.engines import OPTIONS, crash, journal_files, open_engine, put
 from tests.support.waiting import HANG_S, until
-from threefold.storage.server.compaction import compact_oldest
 from threefold.storage.server.engine import Engine
-from threefold.storage.server.entries import INLINE
+from threefold.storage.server.journal_compaction import compact_oldest
 from threefold.storage.server.journal_format import RecordKind, ScannedRecord, decode_file_header, scan
-from threefold.storage.server.replay import open_journal
+from threefold.storage.server.journal_replay import open_journal
+from threefold.storage.server.object_metadata import INLINE
 
 SECTOR = 512
 UNTIL = 2**42

@@ -16,10 +16,10 @@ from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch
+from threefold.storage.files.file_version import Kind, Version, encode, microseconds
 from threefold.storage.files.journal_writer import begin_run
-from threefold.storage.files.objects import Completeness, JournalEntry
+from threefold.storage.files.set_objects import Completeness, JournalEntry
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version, encode, microseconds
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.pack import compress

@@ -24,7 +24,7 @@ from tests.support.waiting import until
 from threefold.postgres.server.process import Server
 from threefold.settings.components import store_configs
 from threefold.settings.sections.sections import load
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import CreateResult, list_keys
 
 __all__ = ["place"]  # a fixture

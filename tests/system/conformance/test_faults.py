@@ -16,7 +16,7 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.storage.store_servers import Server
 from tests.support.waiting import HANG_S, Polls, next_poll
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Page, Unknown
 
 

@@ -17,9 +17,9 @@ from threefold.kernel.clock import SystemClock
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.object_keys import slot_key
 from threefold.storage.quorum.requests import Answers, FanOut, Procedure, Read
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore
 

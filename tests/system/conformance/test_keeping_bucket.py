@@ -21,7 +21,7 @@ from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
 from threefold.storage.stores.keeping import DEFAULT_PERIOD
 from threefold.storage.stores.keeping_probe import keeping_of, late_freeing
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT
 
 CLOCK = SystemClock()

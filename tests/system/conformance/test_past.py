@@ -17,9 +17,9 @@ from tests.support.storage.store_servers import KeepingMinio, keeping_minio, min
 from tests.support.waiting import until
 from threefold.cli.shared.attack_warning import showing_traces
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores import versions
+from threefold.storage.stores import bucket_versions
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, Unknown, list_pages
 
 pytestmark = pytest.mark.slow
@@ -43,7 +43,7 @@ async def quiet_moment():
 
 
 async def test_the_view_has_what_had_arrived_and_nothing_later(keeping, monkeypatch):
-    monkeypatch.setattr(versions, "PAGE_VERSIONS", 3)  # the versions of one key are on several pages
+    monkeypatch.setattr(bucket_versions, "PAGE_VERSIONS", 3)  # the versions of one key are on several pages
     before = {f"log/{epoch:08x}/{slot:012x}": os.urandom(50) for epoch in (1, 2) for slot in range(4)}
     before |= {"format": b"format", "packs/large": os.urandom(3 << 20), "files/runs/probe/00000001": b"a set's run"}
     store = open_store(keeping)
@@ -101,8 +101,8 @@ async def test_the_view_of_a_bucket_enters_no_folder_that_an_attacker_has_nested
     await store.create("format", b"format")
     await store.create("packs/" + "a/" * 100 + "b", b"")
     listed = []
-    page = versions.BucketVersions._page
-    monkeypatch.setattr(versions.BucketVersions, "_page", lambda *given: listed.append(given[1]) or page(*given))
+    page = bucket_versions.BucketVersions._page
+    monkeypatch.setattr(bucket_versions.BucketVersions, "_page", lambda *given: listed.append(given[1]) or page(*given))
 
     past = open_store(replace(bucket.config, as_of=await quiet_moment()))
     assert [each.key for each in (await past.list("")).objects] == ["format"]

@@ -10,7 +10,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.store_servers import GOOD, Server
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.probe import ProbeReport, probe
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 

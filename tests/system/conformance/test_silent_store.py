@@ -13,8 +13,8 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.storage import store_servers as servers
 from tests.support.storage.store_servers import Server
 from tests.support.waiting import until
-from threefold.storage.stores import transfer
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores import time_limits
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import CreateResult, Unknown
 
 _LARGE = bytes(8 << 20)
@@ -23,9 +23,9 @@ _SLOW_S = 3.0  # longer than the timeout for a silent store
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """tests/storage/stores/test_transfer.py tests the real times."""
+    """tests/storage/stores/test_time_limits.py tests the real times."""
     for name in ("WATCH_AFTER_S", "REQUEST_INTERVAL_S", "SILENCE_MAX_S"):
-        monkeypatch.setattr(transfer, name, getattr(transfer, name) / 10)
+        monkeypatch.setattr(time_limits, name, getattr(time_limits, name) / 10)
 
 
 @pytest.fixture

@@ -20,8 +20,8 @@ from tests.support.storage.store_servers import Server
 from tests.support.waiting import HANG_S, Polls, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols import frames
-from threefold.storage.stores import remote, transfer
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores import remote, time_limits
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import CreateResult, ObjectStore, StreamListener, Unknown, create_stream
 
 Open = Callable[..., ObjectStore]
@@ -135,7 +135,7 @@ async def test_a_stopped_server_is_noticed_while_its_kernel_still_acknowledges(
     opened: Open, line: Line, own: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("WATCH_AFTER_S", "REQUEST_INTERVAL_S", "SILENCE_MAX_S"):
-        monkeypatch.setattr(transfer, name, getattr(transfer, name) / 10)
+        monkeypatch.setattr(time_limits, name, getattr(time_limits, name) / 10)
     assert own.process is not None
     line.up.shape(0.2, queue_s=0.1)
     process = psutil.Process(own.process.pid)

@@ -11,7 +11,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.sftp_servers import SftpServer
 from tests.support.storage.store_servers import GOOD, Server
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page
 
 BODY = bytes(range(256)) * 40

@@ -15,7 +15,7 @@ from tests.support.waiting import outlast
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.lock_proof import probe_lock
 from threefold.storage.stores.locking import LockingStore
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, Locked, NotLocked, ObjectStore, Unknown
 
 pytestmark = pytest.mark.slow

@@ -11,7 +11,7 @@ from bench.tls import make_certificate
 
 from tests.support.storage import store_servers as servers
 from tests.support.storage.store_servers import Server
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT, Unknown
 
 

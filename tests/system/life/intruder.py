@@ -11,7 +11,7 @@ from pathlib import Path
 
 from threefold.settings.components import store_configs
 from threefold.settings.sections.sections import load
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ObjectStore, list_keys
 
 _NOISE_BYTES = 3000

@@ -29,7 +29,7 @@ from tests.support.processes import Failed, Process, TimedOut, until
 from tests.system.scenarios.netns import entered
 from tests.system.scenarios.network import Network
 from tests.system.scenarios.testbed import PORT, TIMEOUT_FACTOR, free_shared_memory
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 TWO_SITES = "docs/howto/set-up-two-sites.md"
 STORE_SECRET = "the-secret-of-each-store"

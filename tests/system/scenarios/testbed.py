@@ -43,7 +43,7 @@ from tests.system.scenarios.network import ADDRESS, STORES, Network
 from tests.system.scenarios.observations import Observations
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
-from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 PORT = 5432
 STORE_PORT = 9000
@@ -55,7 +55,7 @@ _SERVE = """
 import sys
 from pathlib import Path
 from threefold.storage.server.engine import EngineOptions
-from threefold.storage.server.serve import ServeConfig, create_bucket, serve
+from threefold.storage.server.server_process import ServeConfig, create_bucket, serve
 folder, host, port = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 engine = EngineOptions(min_free_bytes=2**26)
 create_bucket(folder, "crm-dr", options=engine)

@@ -27,9 +27,9 @@ from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import read_procedure, start
 from threefold.storage.quorum.history import EarlierPart, Span, decode_start, earlier_parts
 from threefold.storage.quorum.history import History as Spans
+from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import ObjectKind
-from threefold.storage.quorum.parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.slot_view import Scope
 
 

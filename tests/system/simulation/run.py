@@ -24,12 +24,12 @@ from threefold.features.failover.switching.step_consensus import DecisionStores
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.storage.quorum import walked_entries
-from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.line_budget import LineLimits
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.third_copy import BatchLimits
+from threefold.storage.quorum.writer_limits import AppenderLimits
 
 DAMAGED_WITHIN_S = 8.0  # after this time a blocked leader must have begun the next epoch
 

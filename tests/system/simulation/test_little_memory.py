@@ -15,10 +15,10 @@ from tests.system.simulation.run import Run
 from tests.system.simulation.world import STORES, run_immediately
 from threefold.kernel.errors import Damaged
 from threefold.storage.quorum import walked_entries
-from threefold.storage.quorum.limits import SMALL_LIMITS
 from threefold.storage.quorum.membership import MembershipChangedError
 from threefold.storage.quorum.read_procedure import read_log
 from threefold.storage.quorum.slot_view import Keep
+from threefold.storage.quorum.writer_limits import SMALL_LIMITS
 
 CHUNK = 10
 

@@ -15,7 +15,7 @@ from tests.system.simulation.log_parts import PartLeader, PartsRun
 from tests.system.simulation.protocol_faults.patching import patched
 from threefold.kernel.errors import ThreefoldError
 from threefold.storage.quorum import object_keys, start
-from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.log_parts import timeline_of
 
 CHUNK, SEEDS = 30, 240
 PLAN = plan_with(

@@ -89,7 +89,7 @@ def main() -> None:
     from threefold.kernel.errors import ThreefoldError
     from threefold.storage.server import engine
     from threefold.storage.server.engine import EngineOptions
-    from threefold.storage.server.serve import ServeConfig, serve
+    from threefold.storage.server.server_process import ServeConfig, serve
 
     spec: dict[str, Any] = json.loads(sys.argv[1])
     engine._TICK_S = TICK_S

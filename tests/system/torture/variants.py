@@ -17,7 +17,7 @@ from tests.system.torture.power_failure import path_of
 
 
 def _responds_before_the_journal_is_written() -> None:
-    from threefold.storage.server.journal import Journal
+    from threefold.storage.server.write_ahead_journal import Journal
 
     async def durable(self: Any, batch: int) -> None:
         if self.failure is not None:
@@ -42,7 +42,7 @@ def _responds_to_a_small_create_too_early() -> None:
 
 
 def _answers_frames_too_early() -> None:
-    from threefold.storage.server.frame_stream import FrameReceiver
+    from threefold.storage.server.frame_receiver import FrameReceiver
 
     real = FrameReceiver._take
     FrameReceiver._take = lambda self, data: (real(self, data)[0], 0)  # type: ignore[method-assign]
@@ -63,9 +63,10 @@ def _does_not_sync(part: str, call: str = "fdatasync") -> Callable[[], None]:
 
 
 def _does_not_sync_folders() -> None:
-    from threefold.storage.server import blobs, disk, journal, journal_file, replay
+    from threefold.storage.server import blobs, durable_io, journal_file, journal_replay
+    from threefold.storage.server import write_ahead_journal as journal
 
-    for module in (blobs, disk, journal, journal_file, replay):
+    for module in (blobs, durable_io, journal, journal_file, journal_replay):
         if hasattr(module, "sync_folder"):
             module.sync_folder = lambda _folder: None
 
@@ -116,16 +117,16 @@ def _allows_two_creates() -> None:
 
 
 def _loses_an_extended_lock() -> None:
-    from threefold.storage.server import replay
+    from threefold.storage.server import journal_replay
     from threefold.storage.server.journal_format import RecordKind
 
-    real = replay._apply
+    real = journal_replay._apply
 
     def apply(catalog: Any, number: int, record: Any, damaged: Any) -> None:
         if record.kind != RecordKind.LOCK:
             real(catalog, number, record, damaged)
 
-    replay._apply = apply
+    journal_replay._apply = apply
 
 
 def _deletes_in_memory_only() -> None:
@@ -152,9 +153,9 @@ def _deletes_in_memory_only() -> None:
 
 
 def _removes_files_before_the_journal_is_written() -> None:
-    from threefold.storage.server.catalog import ObjectIndex
     from threefold.storage.server.engine import Engine
-    from threefold.storage.server.entries import INLINE
+    from threefold.storage.server.object_index import ObjectIndex
+    from threefold.storage.server.object_metadata import INLINE
 
     real_init, real_put = Engine.__init__, ObjectIndex.put
 
@@ -173,21 +174,21 @@ def _removes_files_before_the_journal_is_written() -> None:
 
 
 def _compaction_drops_large_objects() -> None:
-    from threefold.storage.server import compaction
-    from threefold.storage.server.entries import INLINE
+    from threefold.storage.server import journal_compaction
+    from threefold.storage.server.object_metadata import INLINE
 
-    real = compaction._move
+    real = journal_compaction._move
 
     def move(journal: Any, catalog: Any, file: Any, bucket: str, key: str) -> int:
         entry = catalog.entry(bucket, key) if key else None
         return 0 if entry is not None and entry.file_id != INLINE else real(journal, catalog, file, bucket, key)
 
-    compaction._move = move
+    journal_compaction._move = move
 
 
 def _removes_a_journal_file_too_early() -> None:
-    from threefold.storage.server.journal import Journal, _remove
     from threefold.storage.server.journal_format import RecordKind
+    from threefold.storage.server.write_ahead_journal import Journal, _remove
 
     async def drop_before(self: Any, first: int) -> None:
         self.append(RecordKind.FIRST, first.to_bytes(8, "little"))
@@ -199,9 +200,9 @@ def _removes_a_journal_file_too_early() -> None:
 
 
 def _serves_an_unsynced_last_batch() -> None:
-    from threefold.storage.server import replay
+    from threefold.storage.server import journal_replay
 
-    replay._settle_end = lambda *_: None
+    journal_replay._settle_end = lambda *_: None
 
 
 VARIANTS: dict[str, Callable[[], None]] = {

@@ -15,7 +15,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.reports.lost_data import DATABASE, read_integrity
 from threefold.storage.files.compaction import compact
-from threefold.storage.files.objects import encode_marker
+from threefold.storage.files.set_objects import encode_marker
 from threefold.storage.quorum.objects import Codec, claimed_log
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Unknown

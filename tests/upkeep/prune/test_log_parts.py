@@ -7,8 +7,8 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.quorum.object_keys import segment_key
-from threefold.storage.quorum.parts import line_of
 from threefold.storage.vault.copy_records import CopyRecords, Pin
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy

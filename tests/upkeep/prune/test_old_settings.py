@@ -14,7 +14,7 @@ from threefold.postgres.wal.timeline import parse_history
 from threefold.recover.plan.targets import Immediate, Latest, Time
 from threefold.recover.server_settings.recorded_settings import in_force
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.server_record import DOCUMENT_KIND, DocumentName
 from threefold.upkeep.prune.replay_needs import unneeded_settings

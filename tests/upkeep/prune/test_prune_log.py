@@ -25,7 +25,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.storage.quorum import object_keys
-from threefold.storage.quorum.timelines import seal_history
+from threefold.storage.quorum.history_files import seal_history
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import Gone, Unknown
 from threefold.storage.vault.chunk_store import Vault

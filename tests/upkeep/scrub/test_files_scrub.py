@@ -7,9 +7,9 @@ import pytest
 from tests.support.storage.file_history import NAME, FileHistory, SilentStore
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 from threefold.storage.files.compaction import compact, needed
-from threefold.storage.files.objects import JournalEntry, encode_entry, encode_marker
+from threefold.storage.files.set_objects import JournalEntry, encode_entry, encode_marker
 from threefold.storage.stores.health import HealthBook
 from threefold.upkeep.scrub.inventory import take_inventory
 from threefold.upkeep.scrub.repair_plan import FILES_SEAL_BYTES
@@ -17,7 +17,7 @@ from threefold.upkeep.scrub.scrub_record import ScrubRecord, write_record
 from threefold.upkeep.scrub.scrub_words import loss
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
-SLOT = object_keys.slot_key(NAME, 1, 900)
+SLOT = set_keys.slot_key(NAME, 1, 900)
 BODIES = {
     "seal": encode_marker(SLOT, KEYRING, bytes(12)),
     "entry": encode_entry(JournalEntry(), b"", SLOT, KEYRING, bytes(12)),

@@ -16,7 +16,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.fill import LAST, fill
 from threefold.protect.production.stored_chain import StoredChain, records_on
 from threefold.protect.production.succession import Succession
-from threefold.storage.files.object_keys import RUNS
+from threefold.storage.files.set_keys import RUNS
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.keys.wrapped import copies_on
 from threefold.storage.quorum.declarations import list_declarations

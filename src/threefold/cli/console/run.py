@@ -40,7 +40,7 @@ from threefold.kernel.process.process_image import become, let_loop_act, stop_si
 from threefold.settings import master_keys
 from threefold.settings.console_folder import console_folder_of
 from threefold.settings.sections.host import load_host_console
-from threefold.settings.sections.web import ConsoleSection
+from threefold.settings.sections.web_sections import ConsoleSection
 from threefold.settings.web_listener import certificate_of, listener_of
 from threefold.ui.web import web_server
 

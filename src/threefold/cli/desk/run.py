@@ -30,7 +30,7 @@ from threefold.protect.leader.production_choice import require_production
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.components import active_site_reader, open_parts, primary_of
 from threefold.settings.home import SUPERUSER, Home
-from threefold.settings.sections.desk import desk_url
+from threefold.settings.sections.desk_section import desk_url
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.toml_tables import off_paths
 

@@ -34,7 +34,7 @@ from threefold.kernel.output.words import duration
 from threefold.recover.folder.running_mark import present
 from threefold.recover.folder.system_id import system_id
 from threefold.settings.components import Components, open_parts
-from threefold.settings.sections.drill import DEFAULT_PLAN
+from threefold.settings.sections.drill_section import DEFAULT_PLAN
 from threefold.settings.sections.sections import Settings
 
 _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}

@@ -24,7 +24,7 @@ from threefold.kernel.output.words import duration
 from threefold.kernel.parsing.text_file import read_text
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.settings.deployment_reader import deployment_of
-from threefold.settings.sections.drill import drill_interval
+from threefold.settings.sections.drill_section import drill_interval
 from threefold.settings.sections.sections import Settings, load
 
 

@@ -31,7 +31,7 @@ from threefold.settings.components import Components, open_parts, read_membershi
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 from threefold.storage.traffic.request_counts import FILES
 from threefold.storage.traffic.traffic_recorder import while_idle
 

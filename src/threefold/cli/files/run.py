@@ -38,12 +38,12 @@ from threefold.protect.files.wiring.referenced_sets import live_root_of, require
 from threefold.recover.plan.recovery_log import only_store
 from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
-from threefold.storage.files import attributes
+from threefold.storage.files import extended_attributes
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Why
+from threefold.storage.files.file_version import Kind, Version, is_safe, shown
 from threefold.storage.files.set_stores import SetStores, stored_sets
-from threefold.storage.files.version import Kind, Version, is_safe, shown
-from threefold.storage.quorum.parts import part_of, timeline_of
+from threefold.storage.quorum.log_parts import part_of, timeline_of
 
 View = tuple[dict[str, Any], list[RenderableType]]
 
@@ -132,7 +132,11 @@ def _version_facts(catalogue: Catalogue, version: Version) -> dict[str, Any]:
         "uid": version.uid,
         "group": shown(version.group),
         "gid": version.gid,
-        "attributes": [shown(name) for name in attributes.unpack(version.attributes) if attributes.is_stored(name)],
+        "attributes": [
+            shown(name)
+            for name in extended_attributes.unpack(version.attributes)
+            if extended_attributes.is_stored(name)
+        ],
         "target": shown(version.target) if version.kind is Kind.LINK else None,
         "part": part_of(version.line),
         "timeline": timeline_of(version.line),

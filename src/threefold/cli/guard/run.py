@@ -12,7 +12,7 @@ from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.process.child_process import python_command
 from threefold.protect.guard.guard_wiring import guard_files, plan_of
 from threefold.protect.guard.process_lock import take_lock
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 
 def guard(given: GuardOptions) -> None:

@@ -40,7 +40,7 @@ from threefold.recover.sheet.recovery_sheet import SHEET, write_page
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import superuser_of
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.settings.sections.toml_tables import OFF, dotted, off_paths
 from threefold.storage.stores.keeping import ATTACK_PAGE
 

@@ -48,7 +48,7 @@ from threefold.recover.sheet.reaching_stores import disk_of
 from threefold.recover.sheet.recovery_sheet import later_commands, write_sheet
 from threefold.settings.master_keys import PASSPHRASE, opener_of_environment
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
-from threefold.settings.sections.desk import desk_url
+from threefold.settings.sections.desk_section import desk_url
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import OFF, Tables, dotted
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE

@@ -28,7 +28,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.words import together
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, store_argument, stores_without_key, variables_of
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.settings.sections.toml_tables import dotted, value_text
 from threefold.settings.stored_settings import secrets_of
 

@@ -20,7 +20,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import milliseconds, plural, sentence, together
 from threefold.protect.reports.survival import Survival
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.sftp.failures import CHANGED_HOST_KEY
+from threefold.storage.stores.sftp.sftp_failures import CHANGED_HOST_KEY
 
 
 def verdict(tested: StoreTrial) -> str:

@@ -6,9 +6,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.cli.recover.files import check_later, continuing_command
-from threefold.cli.recover.histories import check_history
+from threefold.cli.recover.history_prompt import check_history
 from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.recover.recovered_files import check_later, continuing_command
 from threefold.kernel.errors import BadInput
 from threefold.recover.files.files_request import FilesRequest, Reuse
 from threefold.recover.plan.targets import Target, parse_target

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.cli.recover.files import FilesOutcome, up_step
+from threefold.cli.recover.recovered_files import FilesOutcome, up_step
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.up.up_lock import is_free

@@ -15,10 +15,10 @@ from itertools import pairwise
 from pathlib import Path
 
 from threefold.cli.recover.brief import brief
-from threefold.cli.recover.files import EarlyStart, FilesOutcome, files_recovery
+from threefold.cli.recover.final_report import earlier_run_lines, files_report, without_markup
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import reading_superuser
-from threefold.cli.recover.report import earlier_run_lines, files_report, without_markup
+from threefold.cli.recover.recovered_files import EarlyStart, FilesOutcome, files_recovery
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet

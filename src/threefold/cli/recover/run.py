@@ -12,12 +12,12 @@ from threefold.cli.recover.arguments import Arguments, parse_arguments
 from threefold.cli.recover.boot import check_place, start_at_boot
 from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.brief import brief
-from threefold.cli.recover.files import EarlyStart, FilesOutcome, files_recovery, hold_sets
-from threefold.cli.recover.histories import recover_chosen
+from threefold.cli.recover.final_report import UNCONFIRMED_UPLOADS, recovery_report
+from threefold.cli.recover.history_prompt import recover_chosen
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import reading_superuser
+from threefold.cli.recover.recovered_files import EarlyStart, FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.remaining_files import continue_files
-from threefold.cli.recover.report import UNCONFIRMED_UPLOADS, recovery_report
 from threefold.host.init.from_stores.successor import (
     has_source,
     mark_recovered,

@@ -28,7 +28,7 @@ from threefold.settings.no_credentials import credential_warnings
 from threefold.settings.sections.sections import Settings, load_without_invalid
 from threefold.settings.sections.values import duration
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 T = TypeVar("T")
 _STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)

@@ -18,7 +18,7 @@ from threefold.settings.components import store_configs
 from threefold.settings.no_credentials import lacks_credentials, store_argument
 from threefold.settings.sections import IF_LOST
 from threefold.settings.sections.sections import Settings, SystemSection, read_tables
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.address import StoreConfig
 
 _TIMEOUT_S = 10.0

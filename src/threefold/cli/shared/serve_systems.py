@@ -17,7 +17,7 @@ from threefold.health.monitor.monitor_wiring import Monitors, monitoring
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.machine.open_files import raise_open_file_limit
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 

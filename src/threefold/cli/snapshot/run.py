@@ -36,7 +36,7 @@ from threefold.protect.snapshot.settled import until_settled
 from threefold.protect.snapshot.snapshot_packer import SnapshotPace
 from threefold.protect.snapshot.take_snapshot import SnapshotInfo, take_snapshot
 from threefold.settings.components import Components, active_site_reader, check_membership, conninfo_of
-from threefold.settings.sections.snapshot import snapshot_rate
+from threefold.settings.sections.snapshot_sections import snapshot_rate
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.chunk_store import Vault
 

@@ -39,7 +39,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration, plural, size
 from threefold.kernel.report import log_event
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 if TYPE_CHECKING:
     from threefold.features.managed_database.assessment import CopyCondition

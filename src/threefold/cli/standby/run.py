@@ -27,7 +27,7 @@ from threefold.kernel.report import log_event
 from threefold.protect.leader.site_paths import data_dir_of
 from threefold.settings.components import open_parts, site_of, store_configs
 from threefold.settings.sections.sections import Settings, Site
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 
 async def create_replica(given: StandbyOptions, folder: Path) -> None:

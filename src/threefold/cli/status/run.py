@@ -31,7 +31,7 @@ from threefold.settings.components import open_unchecked
 from threefold.settings.deployment_reader import deployment_of, ownership_of
 from threefold.settings.no_credentials import credential_remedies
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 
 def status(given: StatusOptions) -> None:

@@ -15,8 +15,8 @@ from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.process import log_format
 from threefold.kernel.report import log_event
 from threefold.storage.server.engine import EngineOptions
-from threefold.storage.server.serve import ServeConfig, StorageMetrics, create_bucket
-from threefold.storage.server.serve import serve as serve_forever
+from threefold.storage.server.server_process import ServeConfig, StorageMetrics, create_bucket
+from threefold.storage.server.server_process import serve as serve_forever
 
 
 def init(given: StorageInitOptions) -> None:

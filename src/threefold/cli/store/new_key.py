@@ -23,7 +23,7 @@ from threefold.recover.before.find_systems import has_system
 from threefold.settings.components import config_of
 from threefold.settings.no_credentials import keys_to_enter, variables_of
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import SECRET_FILES, Store
+from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.storage.stores.store import Unknown, Unmarked
 
 _PUBLIC: Final = "access_key_id"

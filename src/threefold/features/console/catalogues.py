@@ -13,8 +13,8 @@ from threefold.kernel.errors import NotFound
 from threefold.protect.files.wiring.referenced_sets import require_set
 from threefold.settings.components import Components
 from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.file_version import is_safe
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import is_safe
 
 T = TypeVar("T")
 _IDLE_TIMEOUT_S: Final = 300.0

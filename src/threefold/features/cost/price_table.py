@@ -10,7 +10,7 @@ from threefold.features.cost.prices import Prices, Provider, parse_prices
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import read_text
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import places_of
+from threefold.settings.sections.store_section import places_of
 from threefold.storage.terms import StoreTerms
 
 _SHIPPED: Final = "prices.toml"

@@ -38,7 +38,7 @@ from threefold.protect.files.wiring.referenced_sets import referenced_sets
 from threefold.recover.folder.system_id import system_id
 from threefold.settings.components import Components, journal_of
 from threefold.settings.master_keys import keyring_from
-from threefold.settings.sections.drill import DEFAULT_PLAN, DrillPlan
+from threefold.settings.sections.drill_section import DEFAULT_PLAN, DrillPlan
 from threefold.settings.sections.sections import Settings
 from threefold.settings.stored_settings import without_access_keys
 

@@ -27,7 +27,7 @@ from threefold.protect.files.rows.row_queries import has_tables
 from threefold.protect.files.sources.holes import FileNamer, space_of
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
-from threefold.storage.files.version import Kind, shown
+from threefold.storage.files.file_version import Kind, shown
 
 RECOVERY_HINT: Final = (
     "`threefold status` shows whether the agent stores them; `threefold verify --deep` checks the stores"

@@ -53,7 +53,7 @@ from threefold.recover.plan.recovery_log import open_log_quickly
 from threefold.settings.components import Components, agent_lock, calm_gate, conninfo_of, journal_of
 from threefold.settings.file_paths import files_folder, moving_standbys, path_at
 from threefold.settings.master_keys import keyring_from, opener_of_environment
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.documents import StoredDocuments

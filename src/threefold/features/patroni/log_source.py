@@ -31,8 +31,9 @@ OTHER_NODE_HINT: Final = "promote another node; to promote this one without thos
 class LogView:
     """The newest part of the log: WAL [start, end). Its last complete record ends at ``records_end``.
 
-    ``line`` combines the part and the timeline (quorum/parts.py). ``warnings`` say why confirmed commits may be outside
-    the log. ``ready`` says that the replica that asked for the fence has every record, and that the fence is binding.
+    ``line`` combines the part and the timeline (storage/quorum/log_parts.py). ``warnings`` say why confirmed commits
+    may be outside the log. ``ready`` says that the replica that asked for the fence has every record, and that the
+    fence is binding.
     """
 
     system_identifier: int

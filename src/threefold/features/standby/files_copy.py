@@ -44,8 +44,8 @@ from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Lineage, Moment, Why, as_tree
+from threefold.storage.files.file_version import Version, microseconds
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Version, microseconds
 
 _FOLLOW_INTERVAL_S: Final = 5.0
 _STALE_S: Final = 30.0  # as for the database: a shorter outage of the stores leaves the standby ready

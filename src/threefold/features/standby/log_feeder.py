@@ -52,10 +52,10 @@ from threefold.recover.wal.pg_wal import (
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.history_files import open_history
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.quorum.requests import Answers, FanOut, Procedure, Read
 from threefold.storage.quorum.slot_view import GRACE_S
-from threefold.storage.quorum.timelines import open_history
 from threefold.storage.stores.store import ABSENT, ObjectStore
 
 _READ_BYTES: Final = 16 * 1024 * 1024

@@ -39,7 +39,7 @@ from threefold.recover.machine.sort_history import with_unknown_order
 from threefold.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.recover.replay.open_server import reserved
 from threefold.recover.replay.private_replay import privately
-from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json
 
 _SEQUENCE_FILES: Final = "SELECT relfilenode FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'"

@@ -25,7 +25,7 @@ from threefold.recover.postgresql_conf import effective
 from threefold.recover.server_settings.recorded_settings import record_after
 from threefold.recover.server_settings.server_files import adapt_standby_files, carry_over
 from threefold.storage.quorum.recovery_reader import Extent
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 from threefold.storage.vault.server_record import ServerRecord
 
 _SETTINGS_TIMEOUT_S: Final = 5.0

@@ -18,7 +18,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.protocols.oauth import Tokens
 from threefold.kernel.protocols.phone_address import phone_address
 from threefold.settings.oauth_secrets import credentials_of
-from threefold.settings.sections.alerts import REFERENCE_PREFIXES
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.values import is_address
 

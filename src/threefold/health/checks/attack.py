@@ -18,7 +18,7 @@ from threefold.protect.reports.store_memory import recall, remember
 from threefold.protect.reports.survival import REDUCED, Kept, reductions, with_answers
 from threefold.settings.components import config_of
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.keeping import ATTACK_PAGE, Keeping
 from threefold.storage.stores.keeping_probe import keeping_of
 

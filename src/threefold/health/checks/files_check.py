@@ -21,7 +21,7 @@ from threefold.protect.files.wiring.files_secrets import all_excluded, withheld
 from threefold.protect.reports.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
 from threefold.settings.components import Components
 from threefold.settings.file_paths import path_at
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
 
 _COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint of `threefold status`"

@@ -14,7 +14,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store, places_of
+from threefold.settings.sections.store_section import Store, places_of
 
 KIND: Final = "stores-at-site"
 SUBJECT: Final = "stores at the site"

@@ -12,7 +12,7 @@ from typing import Final
 from threefold.health.checks.context import Context
 from threefold.health.rules.cause_words import plain
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.storage.stores.sftp.address import SftpAddress, sftp_address
+from threefold.storage.stores.sftp.sftp_address import SftpAddress, sftp_address
 from threefold.storage.stores.store import Trouble, Unknown, UnusablePath, obstacles_of
 
 KIND: Final = "store-file"

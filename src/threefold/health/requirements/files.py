@@ -43,7 +43,7 @@ from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.mounts import is_volume, remote_file_system
 from threefold.protect.files.watching.watch_limit import watch_limit
 from threefold.protect.reports.files_beacon import FilesProblemKind, SetStatus
-from threefold.storage.files.version import shown
+from threefold.storage.files.file_version import shown
 
 _MAX_TO_FOLLOW: Final = 20
 _SURVEY_S: Final = 5.0

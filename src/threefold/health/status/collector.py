@@ -81,7 +81,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.upgrade_notice import find_notice
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.store import Page, Unknown, Unmarked
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 

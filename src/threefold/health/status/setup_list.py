@@ -28,7 +28,7 @@ from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.survival import Survival
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.address import is_loopback
 from threefold.storage.stores.keeping import ATTACK_PAGE
 

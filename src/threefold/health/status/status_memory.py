@@ -23,7 +23,7 @@ from threefold.protect.snapshot import damaged_pages
 from threefold.storage.quorum import upgrade_notice
 from threefold.storage.quorum.constants import QUORUM, STORES
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _SILENT_FOR_S: Final = 5.0

@@ -10,7 +10,7 @@ from urllib.parse import unquote, urlsplit
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.output.words import together
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 
 
 def steps_after_attack(settings: Settings, superuser: str) -> list[str]:

@@ -27,7 +27,7 @@ from threefold.kernel.crypto.keys import Keyring, new_master
 from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS, GROUPS, Passphrase
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.home import CRM_USER, REPLICATION_USER
-from threefold.storage.server.serve import create_bucket
+from threefold.storage.server.server_process import create_bucket
 
 STORES: Final = ("S1", "S2", "S3")
 BUCKET: Final = "threefold"

@@ -16,7 +16,7 @@ from threefold.host.init.for_database.store_choice import DiskStoreChoice, Remot
 from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
 from threefold.settings.home import CRM_USER, REPLICATION_USER, SUPERUSER
-from threefold.settings.sections.desk import KEY_FILE
+from threefold.settings.sections.desk_section import KEY_FILE
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import Tables, to_text
 

@@ -18,12 +18,12 @@ from threefold.storage.stores.address import StoreConfig, is_sftp, location_of
 from threefold.storage.stores.clients import provider_client
 from threefold.storage.stores.failures import failure_of
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import acquire_link
-from threefold.storage.stores.sftp.failures import LoginRefused, SftpFailure
-from threefold.storage.stores.sftp.folder import RemoteFolder, is_part_of_key, read_entries
-from threefold.storage.stores.sftp.login import experience_of, login_of
-from threefold.storage.stores.sftp.session import Exchange
+from threefold.storage.stores.sftp.remote_folder import RemoteFolder, is_part_of_key, read_entries
+from threefold.storage.stores.sftp.sftp_address import sftp_address
+from threefold.storage.stores.sftp.sftp_failures import LoginRefused, SftpFailure
+from threefold.storage.stores.sftp.sftp_session import Exchange
+from threefold.storage.stores.sftp.ssh_connection import acquire_link
+from threefold.storage.stores.sftp.ssh_login import experience_of, login_of
 from threefold.storage.stores.store import Unknown
 
 _TIMEOUT_S: Final = 20.0

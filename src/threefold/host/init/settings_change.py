@@ -18,7 +18,7 @@ from threefold.kernel.disk.atomic_file import Owner, owner_of, replace_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
-from threefold.settings.sections.desk import KEY_FILE
+from threefold.settings.sections.desk_section import KEY_FILE
 from threefold.settings.sections.sections import load_tables
 from threefold.settings.sections.toml_tables import off_paths, with_key, without_off
 

@@ -51,7 +51,7 @@ from threefold.settings.components import config_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.store import SECRET_FILES, Store
+from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.settings.sections.toml_tables import OFF, KeyPath, off_paths, to_text, with_store
 from threefold.settings.stored_settings import WITHHELD, secrets_of, storable_tables
 from threefold.storage.stores.address import StoreConfig, location_of, shares_objects

@@ -16,7 +16,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.parsing.text_file import plain_blanks
 from threefold.kernel.protocols.phone_address import EXAMPLES, names_phone
-from threefold.settings.sections.alerts import REFERENCE_PREFIXES, AlertsSection
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES, AlertsSection
 from threefold.settings.sections.values import wait_limit
 
 URL_KEYS: Final = ("phone", "webhook", "heartbeat")

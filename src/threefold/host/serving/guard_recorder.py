@@ -40,7 +40,7 @@ from threefold.settings.components import Components, active_site_reader, open_u
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.period_keys import place_of
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 _READ_TIMEOUT_S: Final = 3.0
 _INTERVALS_S: Final = (1.0, 10.0)

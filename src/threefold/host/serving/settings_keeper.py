@@ -28,7 +28,7 @@ from threefold.recover.sheet.recovery_sheet import facts_of_primary, has_sheet, 
 from threefold.recover.sheet.server_facts import read_server
 from threefold.settings.components import Components, primary_of
 from threefold.settings.deployment_reader import ownership_of
-from threefold.settings.sections.desk import CA_FILE, KEY_FILE
+from threefold.settings.sections.desk_section import CA_FILE, KEY_FILE
 from threefold.settings.sections.sections import Settings, load_tables
 from threefold.settings.stored_settings import StoredSettings, put_settings, read_newest, secrets_of, storable_tables
 from threefold.storage.quorum.driver import Driver

@@ -7,8 +7,8 @@ from pathlib import Path
 from threefold.host.systemd.roles import Role, service_name
 from threefold.host.systemd.units import Service
 from threefold.kernel.errors import BadInput
-from threefold.storage.server.credentials import from_file
-from threefold.storage.server.serve import ServeConfig, tls_context
+from threefold.storage.server.access_key_file import from_file
+from threefold.storage.server.server_process import ServeConfig, tls_context
 
 
 def storage_service(

@@ -32,7 +32,7 @@ from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.file_paths import files_folder, folders_written_at
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings, Site
-from threefold.settings.sections.web import ConsoleSection
+from threefold.settings.sections.web_sections import ConsoleSection
 from threefold.storage.stores.environment import EXPECTED_IDENTITY
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems

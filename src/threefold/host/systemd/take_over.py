@@ -39,8 +39,8 @@ from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.connecting import policy
-from threefold.storage.stores.opening import await_room
+from threefold.storage.stores.connecting import connection_policy
+from threefold.storage.stores.open_store import await_room
 
 _POLL_S: Final = 0.05
 _RELEASE_TIMEOUT_S: Final = 20.0
@@ -94,7 +94,9 @@ def check_hand_over(folder: Path, plan: Installation) -> None:
         )
 
 
-async def await_firewalls(folder: Path, role: policy.CallerRole = policy.CallerRole.COMMAND) -> None:
+async def await_firewalls(
+    folder: Path, role: connection_policy.CallerRole = connection_policy.CallerRole.COMMAND
+) -> None:
     """Wait until the firewalls of the SFTP stores leave room for a process in that role; by default for a trial."""
     await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp}, role)
 
@@ -120,7 +122,7 @@ async def start_services(plan: Installation, of_up: Path | None, clock: Clock, n
 async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Return when `up` has ended, with the units that were started. Raises ThreefoldError."""
     started = [*_units(plan, Role.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
-    await await_firewalls(folder, policy.CallerRole.HAND_OVER)
+    await await_firewalls(folder, connection_policy.CallerRole.HAND_OVER)
     note("starting the services beside `threefold up`")
     try:
         await _start(started, clock)

@@ -20,7 +20,7 @@ from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.settings.components import Components, active_site_reader, open_parts, primary_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 from threefold.storage.stores.store import Unknown
 
 _TAKE_OVER_S: Final = 45.0

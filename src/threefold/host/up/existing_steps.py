@@ -49,7 +49,7 @@ from threefold.recover.before.lone_store import lone_store_refusal
 from threefold.recover.folder.running_mark import is_present
 from threefold.settings.components import primary_of
 from threefold.settings.home import Home
-from threefold.storage.server.serve import create_bucket
+from threefold.storage.server.server_process import create_bucket
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
 _PRIMARY_POLL_S: Final = 2.0

@@ -38,8 +38,8 @@ from threefold.recover.folder.destination import refuse_running
 from threefold.recover.plan.targets import Latest
 from threefold.settings.components import agent_lock
 from threefold.settings.home import Home
-from threefold.settings.sections.store import Store
-from threefold.storage.server.serve import create_bucket
+from threefold.settings.sections.store_section import Store
+from threefold.storage.server.server_process import create_bucket
 
 STANDBY = "standby"
 _STATUS_ATTEMPTS = 3

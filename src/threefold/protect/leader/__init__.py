@@ -1,7 +1,8 @@
 """`threefold protect`, the DRaaS server: becomes the leader, and confirms commits when their WAL is on two stores.
 
 docs/explanation/quorum-log.md describes the protocol, and docs/reference/glossary.md its terms. A *line* is a timeline
-together with its part of the log (quorum/parts.py). Each route below names the modules in the order of the calls.
+together with its part of the log (storage/quorum/log_parts.py). Each route below names the modules in the order of the
+calls.
 
 **Becoming the leader.** `draas_server.py` reads which site is active, and `leader_loop.py` leads for that site's
 primary, one epoch after another. `primary_connector.py` connects to the primary, and `log_init.py` opens or creates the

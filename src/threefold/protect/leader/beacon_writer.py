@@ -37,7 +37,7 @@ from threefold.protect.reports.line_meter import LineReading
 from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.store_writes import StoreWrites
 from threefold.protect.reports.wait_history import History, StepMean
-from threefold.storage.quorum.parts import part_of
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ABSENT, Unknown
 from threefold.storage.terms import SPARSE_BEACON_S, first_to_spare

@@ -62,15 +62,15 @@ from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.heirs import Heirs
 from threefold.storage.quorum.history import EarlierPart, systems_of
 from threefold.storage.quorum.history import History as Spans
+from threefold.storage.quorum.history_files import open_history, seal_history
 from threefold.storage.quorum.kept_data import checked_fence
 from threefold.storage.quorum.leader_change import Resumed, resume, segment_on_two
+from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import Codec, LogObject
-from threefold.storage.quorum.parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import EpochOpening, opening, opening_of_part, start
-from threefold.storage.quorum.timelines import open_history, seal_history
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 
 _MAX_SURPLUS_BYTES: Final = 16 * 1024 * 1024  # the most WAL that `_completed` adds to one slot 0
@@ -395,8 +395,8 @@ class Candidate:
     async def _free_line(self, timeline: int, part: int) -> int:
         """Store the timeline's history under the first usable part number from ``part`` on, and return that line.
 
-        A line combines a part and a timeline (quorum/parts.py). A part number is skipped if an earlier attempt, which
-        did not reach slot 0, has stored another server's history under the same name.
+        A line combines a part and a timeline (storage/quorum/log_parts.py). A part number is skipped if an earlier
+        attempt, which did not reach slot 0, has stored another server's history under the same name.
         """
         while not await self._put_history(line_of(part, timeline)):
             part += 1

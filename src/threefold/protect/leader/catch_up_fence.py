@@ -92,8 +92,8 @@ async def fence_for(deps: FenceDeps, replica: Replica, *, saw: int | None = None
     """End the log for the old primary, and name ``replica`` in the log as the server to promote.
 
     If the result is not ready, the caller gives the replica the missing WAL, waits for the replay, and fences again.
-    ``saw`` is the line of the log (quorum/parts.py) when the request was made; a request that is older than a promotion
-    is refused.
+    ``saw`` is the line of the log (storage/quorum/log_parts.py) when the request was made; a request that is older than
+    a promotion is refused.
 
     The replica is checked before the primary is stopped. Raises Refused if the replica must not be promoted, NotFound
     without a log, and Unavailable, after which the call can be repeated. It can be cancelled at any point.

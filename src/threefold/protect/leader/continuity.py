@@ -9,9 +9,9 @@ complete record that the log has. There are two cases:
 - It is on a descendant of that timeline. The fork is at the end of the log, or after it, or before it with no complete
   record in between: a recovery forks after the last complete record, and the log may end within the next one.
 
-The primary also needs to have the WAL that follows. Otherwise a new part of the log begins (quorum/parts.py), which
-needs a new snapshot; everything in the log stays recoverable. Another database system is refused, unless an operator
-has accepted it (log_comparison.py).
+The primary also needs to have the WAL that follows. Otherwise a new part of the log begins
+(storage/quorum/log_parts.py), which needs a new snapshot; everything in the log stays recoverable. Another database
+system is refused, unless an operator has accepted it (log_comparison.py).
 
 Timeline numbers do not fence: two servers may both create timeline 2. So a timeline is compared together with the
 history file that the stores keep.

@@ -25,11 +25,11 @@ from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import Resumed
-from threefold.storage.quorum.limits import LIMITS, SMALL_LIMITS
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.quorum.membership import Membership
-from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.quorum.validation import EntryFilter, entry_filter
+from threefold.storage.quorum.writer_limits import LIMITS, SMALL_LIMITS
 from threefold.storage.terms import StoreTerms
 
 # A change that waits longer than this for two stores is logged and shown by `threefold status`.
@@ -68,7 +68,9 @@ class Epoch:
         # The appender holds the recent bytes now: drop the second reference to them.
         self.leadership = replace(leadership, resumed=Resumed(leadership.resumed.begin, ()))
         self.number = leadership.epoch
-        self.line = leadership.first.header.timeline  # the timeline together with the part of the log (quorum/parts.py)
+        self.line = (
+            leadership.first.header.timeline
+        )  # the timeline together with the part of the log (storage/quorum/log_parts.py)
         self.timeline = timeline_of(self.line)
         self.wal_segment_bytes = log.format.wal_segment_bytes
         self.driver = Driver(deps.stores, deps.clock)

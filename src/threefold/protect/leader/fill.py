@@ -43,7 +43,7 @@ from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.upgrade_notice import copy_notice
 from threefold.storage.quorum.validation import EntryFilter, fits_slot
 from threefold.storage.stores.confirm import Stored
-from threefold.storage.stores.copies import create_in_background
+from threefold.storage.stores.copy_order import create_in_background
 from threefold.storage.stores.store import Gone, ObjectStore, Obstructed, Unknown, Unreadable, list_keys, list_pages
 from threefold.storage.stores.strays import is_stray, omitted_key
 from threefold.storage.vault.delete_intents import read_marks

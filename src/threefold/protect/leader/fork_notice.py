@@ -23,7 +23,7 @@ from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_comparison import wal_of_primary
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_fork import StoredFork
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
 
 _COMPARED_BYTES: Final = 2**20  # after an epoch's start; both servers may have WAL that had not reached the log

@@ -28,9 +28,9 @@ from threefold.protect.reports.store_writes import StoreWrites
 from threefold.storage.quorum.claim import claims_of_catch_ups
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.heirs import Heir, Heirs, awaited, barring_heir, ready_heirs
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import Codec
-from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.quorum.slot_view import Scope, read_slots
 from threefold.storage.terms import SPARSE_BEACON_S
 

@@ -43,8 +43,8 @@ from threefold.protect.reports.leader_beacon import SILENCE_S, read_leader
 from threefold.storage.quorum.announcements import put_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import heirs_of
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError, StoreReplacedError
-from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S
 
 _SETTLE_POLL_S: Final = 0.05

@@ -43,12 +43,12 @@ from threefold.protect.production.origin import FIRST_SERVER, server_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import systems_of
+from threefold.storage.quorum.history_files import open_history
+from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
-from threefold.storage.quorum.parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.read_procedure import read_log
 from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, Extent, read_wal
 from threefold.storage.quorum.slot_view import Scope
-from threefold.storage.quorum.timelines import open_history
 from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 

@@ -41,7 +41,7 @@ from threefold.protect.primary.primary_facts import STARTED_SQL, Override
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.wake_up import CHECK_SESSION, SESSIONS
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.server_record import DOCUMENT_KIND
 

@@ -21,7 +21,7 @@ from threefold.kernel.report import Report
 from threefold.postgres.hosts import primary_dsn
 from threefold.protect.snapshot.server_configuration import observe_configuration, with_needs
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.vault.server_record import DocumentName, ServerRecord, from_document, to_document
 
 _RETRY_S: Final = 2.0
@@ -32,8 +32,8 @@ _WARN_AFTER: Final = 3  # failures in a row; a restart of the primary causes few
 class SettingsRecorder:
     """Stores the primary's settings whenever it has loaded its configuration, for the duration of one epoch.
 
-    ``system_identifier`` and ``line`` (quorum/parts.py) identify the epoch's WAL. The settings of a server that writes
-    other WAL are not stored.
+    ``system_identifier`` and ``line`` (storage/quorum/log_parts.py) identify the epoch's WAL. The settings of a server
+    that writes other WAL are not stored.
     """
 
     dsn: str

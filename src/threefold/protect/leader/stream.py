@@ -36,7 +36,7 @@ from threefold.protect.leader.spool_manager import STALLED_S, SpoolManager
 from threefold.protect.primary.commit_wait import PrimaryState
 from threefold.storage.quorum.constants import WINDOW
 from threefold.storage.quorum.log_writer import LogWriter
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 
 # With this much WAL waiting for the stores, reading from the primary pauses: its slot keeps the rest.
 BUFFER_BYTES_MAX: Final = 8 * 1024 * 1024

@@ -25,7 +25,7 @@ from threefold.protect.leader.log_comparison import part_for_successor, wal_of_p
 from threefold.protect.leader.primary_connector import RECONNECT_S, PrimaryConnector
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.storage.quorum.history import heirs_of, wal_of
-from threefold.storage.quorum.parts import part_of
+from threefold.storage.quorum.log_parts import part_of
 
 _SLOT_POLL_S: Final = 5.0
 # The pause after a stream that the primary could not continue doubles up to this, and starts again after a quiet time.

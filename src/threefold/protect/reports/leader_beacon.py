@@ -13,9 +13,9 @@ seals decide whether the leader may still write. The beacon is encrypted like ev
 
 The first version of Threefold rejects a beacon with unknown fields. Later fields are therefore inside
 ``puts_per_store``, which that version reads only by store name, under a key that no store can have as its name.
-``timeline`` is stored together with the part of the log (quorum/parts.py). The first version does not know parts; its
-`threefold snapshot` refuses a timeline that differs from the primary's, and so does not record a snapshot of a later
-part as one of the first part.
+``timeline`` is stored together with the part of the log (storage/quorum/log_parts.py). The first version does not know
+parts; its `threefold snapshot` refuses a timeline that differs from the primary's, and so does not record a snapshot of
+a later part as one of the first part.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.survival import Kept
 from threefold.protect.reports.wait_history import History
 from threefold.storage.quorum.constants import QUORUM
-from threefold.storage.quorum.parts import line_of, timeline_of
+from threefold.storage.quorum.log_parts import line_of, timeline_of
 from threefold.storage.stores.beacons import BeaconCopies, decode_copies, read_beacon, write_beacon
 from threefold.storage.stores.fan_out import TIMEOUT_S
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -103,7 +103,7 @@ class LeaderStatus:
     commits: CommitReport | None = None
     accepted_s: Mapping[str, float] = field(default_factory=dict)  # seconds since each store accepted a write
     voters: tuple[str, ...] | None = None  # the stores that this epoch counts; None: not reported
-    part: int = 0  # the part of the log (quorum/parts.py)
+    part: int = 0  # the part of the log (storage/quorum/log_parts.py)
     snapshot_pending: bool = False  # the newest part has no snapshot yet, so its changes cannot be recovered
     history: History | None = None
     idle_s: float = 0.0  # the leader is idle: its next beacon may take this long

@@ -17,7 +17,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import segment_no, segment_start
 from threefold.storage.quorum import object_keys
-from threefold.storage.quorum.parts import part_of
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.quorum.slot_view import Keep
 from threefold.storage.stores.store import ObjectStore

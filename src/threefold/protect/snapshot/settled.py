@@ -36,8 +36,8 @@ async def until_settled(
     """Wait until the leader's beacon reports ``lsn`` as settled, and return the part of the log that holds it.
 
     ``before`` is the beacon when the base backup began. Only a later beacon counts, and it must name the same part
-    (quorum/parts.py). ``postmaster`` asks the primary of the snapshot, which must be the leader's, and no clone of it.
-    ``note`` is told regularly if the log waits for a full line.
+    (storage/quorum/log_parts.py). ``postmaster`` asks the primary of the snapshot, which must be the leader's, and no
+    clone of it. ``note`` is told regularly if the log waits for a full line.
 
     Raises Unavailable if the beacon stops changing or a new part has begun. Raises Refused if the beacon belongs to
     another cluster or timeline: the same LSN there is different WAL.

@@ -19,10 +19,10 @@ from threefold.recover.attack.unhide.version_rules import contents
 from threefold.recover.before.find_systems import NAME
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig, is_sftp
+from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
 from threefold.storage.stores.object_version import History, ObjectVersion
-from threefold.storage.stores.opening import await_turns
-from threefold.storage.stores.transfer import line_timeout
-from threefold.storage.stores.versions import BucketVersions, NoVersions
+from threefold.storage.stores.open_store import await_turns
+from threefold.storage.stores.time_limits import line_timeout
 from threefold.storage.vault.delete_intents import is_intent
 
 if TYPE_CHECKING:

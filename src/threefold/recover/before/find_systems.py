@@ -15,7 +15,7 @@ from typing import Final
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import is_sftp
-from threefold.storage.stores.opening import StoreConfig, await_turns, location_of, open_store
+from threefold.storage.stores.open_store import StoreConfig, await_turns, location_of, open_store
 from threefold.storage.stores.store import ObjectStore, Page, Unknown, Unmarked
 
 NAME: Final = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")

@@ -15,7 +15,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, read_store_statuses
 from threefold.storage.stores.store import Page
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 _TIMEOUT_S: Final = 10.0
 _IF_EMPTY: Final = "check each url and prefix; after an attack, run `threefold store unhide`"

@@ -22,8 +22,8 @@ from threefold.protect.files.restoring.restore_result import PathTally, unstored
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
+from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version
 from threefold.storage.stores.store import ObjectStore
 
 FILES: Final = "files"

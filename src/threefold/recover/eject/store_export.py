@@ -10,7 +10,7 @@ others are lost. Every byte is verified as in a recovery.
     base/{snapshot}-settings/   its settings files, without references to the old machine
     base/{snapshot}-files/      the application's files of a pinned snapshot
     wal/                    the log as segment files and .history files, for restore_command
-    earlier/{part}/         the same for each earlier part of the log (quorum/parts.py) that has a snapshot
+    earlier/{part}/         the same for each earlier part of the log (storage/quorum/log_parts.py) that has a snapshot
     documents/{kind}/{name} drill reports, the plan, incidents, call switches and the primary's settings, decrypted
     files/{set}             the application's files at the end of the WAL; deleted-files/{set} has the deleted ones
     threefold-eject.json    the progress: another run continues from here and adds new data of the store

@@ -17,7 +17,7 @@ from threefold.protect.files.restoring.files_restore import Restored
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.plan.targets import Target
-from threefold.storage.files.objects import Unstored
+from threefold.storage.files.set_objects import Unstored
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,8 +51,8 @@ from threefold.recover.folder.marker import PendingFiles, editing_marker, read_m
 from threefold.recover.reuse.aside_files import aside_folder, inside, set_aside_differing
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment, parse_moment
+from threefold.storage.files.file_version import Kind, microseconds, time_of
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, microseconds, time_of
 from threefold.storage.stores.store import ObjectStore
 
 _EXISTS: Final = "exists"

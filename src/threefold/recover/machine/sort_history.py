@@ -16,8 +16,8 @@ from threefold.kernel.majority import QUORUM
 from threefold.postgres.wal.timeline import History
 from threefold.protect.snapshot.database_needs import UNKNOWN_ORDER
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.quorum.parts import line_of
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.quorum.log_parts import line_of
+from threefold.storage.stores.time_limits import line_timeout
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest
 from threefold.storage.vault.server_record import DOCUMENT_KIND, DocumentName, ServerRecord, from_document

@@ -1,8 +1,8 @@
 """Chooses the part of the log that a recovery reads, and finds the histories between which a person must choose. Pure.
 
-A new part begins where the primary could not continue the log (quorum/parts.py). A recovery uses one part only, for the
-snapshot and for the WAL after it. The target's time or LSN, or a named snapshot, determines the part. LSNs repeat
-between parts, so the newest part with the position is used unless a snapshot is named.
+A new part begins where the primary could not continue the log (storage/quorum/log_parts.py). A recovery uses one part
+only, for the snapshot and for the WAL after it. The target's time or LSN, or a named snapshot, determines the part.
+LSNs repeat between parts, so the newest part with the position is used unless a snapshot is named.
 
 A clone, or a machine that was rolled back, has production's id and lacks some of its commits. Its DRaaS server begins a
 new part of the log, and only a person knows which part has the real work. A *boundary* is the last part of such a
@@ -28,7 +28,7 @@ from threefold.protect.reports.lost_commits import marked
 from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.targets import Latest, Position, Target, Time
 from threefold.storage.quorum.history import EarlierPart
-from threefold.storage.quorum.parts import PART_MAX, timeline_of
+from threefold.storage.quorum.log_parts import PART_MAX, timeline_of
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
 

@@ -31,16 +31,16 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import EarlierPart, Span
+from threefold.storage.quorum.history_files import open_history
+from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import MembershipChangedError
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
-from threefold.storage.quorum.parts import line_of, part_of, timeline_of
 from threefold.storage.quorum.read_procedure import read_log
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_histories, read_wal
 from threefold.storage.quorum.segments import SegmentAt
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.quorum.timelines import open_history
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_pages
 from threefold.storage.vault.manifest import Summary
@@ -338,7 +338,7 @@ class LogExtent(Protocol):
 
     @property
     def part(self) -> int:
-        """The number of this part of the log, a stretch without a gap in the WAL (quorum/parts.py)."""
+        """The number of this part of the log, a stretch without a gap in the WAL (storage/quorum/log_parts.py)."""
         ...
 
     @property

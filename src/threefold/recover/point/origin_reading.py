@@ -14,7 +14,7 @@ from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.point.protected_server import ProtectedServer
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.history import systems_of
-from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.vault.chunk_store import Vault
 
 

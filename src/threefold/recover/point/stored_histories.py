@@ -29,7 +29,7 @@ from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.recover.plan.targets import Target
 from threefold.recover.point.history_question import HistoryFacts, UndecidedHistories
 from threefold.recover.point.origin_reading import read_chain
-from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary

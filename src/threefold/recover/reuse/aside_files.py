@@ -29,7 +29,7 @@ from threefold.recover.folder.marker import MARKER
 from threefold.recover.snapshot.chunk_comparison import Matches
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.vault.manifest import File
 
 # PostgreSQL's documentation, "Database File Layout".

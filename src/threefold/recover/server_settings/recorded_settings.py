@@ -25,9 +25,9 @@ from threefold.recover.conf_overrides import SEVERED
 from threefold.recover.plan.recovery_log import LogExtent
 from threefold.recover.plan.targets import Immediate, Latest, Target, Time
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 from threefold.storage.stores.store import ObjectStore
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.server_record import (

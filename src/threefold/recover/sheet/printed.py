@@ -23,7 +23,7 @@ from threefold.recover.sheet.release import other_standbys
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 
 Essentials = Mapping[str, str]  # by the words for the fact, which are stored; an unknown fact is absent
 

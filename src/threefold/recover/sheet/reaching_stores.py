@@ -20,9 +20,9 @@ from threefold.kernel.parsing import text_file
 from threefold.recover.machine.needs import MachineNeed
 from threefold.recover.sheet.page import SheetStore
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
-from threefold.settings.sections.desk import DeskSection
+from threefold.settings.sections.desk_section import DeskSection
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store, has_private_address
+from threefold.settings.sections.store_section import Store, has_private_address
 
 _OWN_FILE: Final = "own.pem"
 _CHECKSUM_DIGITS: Final = 16

@@ -6,7 +6,7 @@ from pydantic import ValidationError
 from pydantic_settings import BaseSettings, SettingsConfigDict
 
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections.web import ConsoleSection
+from threefold.settings.sections.web_sections import ConsoleSection
 
 
 class _Host(BaseSettings):

@@ -35,14 +35,14 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.sections import IF_LOST
-from threefold.settings.sections.alerts import AlertsSection
-from threefold.settings.sections.crm import CrmSection
-from threefold.settings.sections.desk import DeskSection
-from threefold.settings.sections.drill import DrillSection
-from threefold.settings.sections.failover import CallsSection, CatchUpSection, FailoverSection
-from threefold.settings.sections.files import FileSet, check_names, waiting_standbys
-from threefold.settings.sections.snapshot import LocksSection, RetentionSection, SnapshotSection
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.alerts_section import AlertsSection
+from threefold.settings.sections.crm_sections import CrmSection
+from threefold.settings.sections.desk_section import DeskSection
+from threefold.settings.sections.drill_section import DrillSection
+from threefold.settings.sections.failover_sections import CallsSection, CatchUpSection, FailoverSection
+from threefold.settings.sections.files_section import FileSet, check_names, waiting_standbys
+from threefold.settings.sections.snapshot_sections import LocksSection, RetentionSection, SnapshotSection
+from threefold.settings.sections.store_section import Store
 from threefold.settings.sections.values import (
     Dsn,
     Duration,
@@ -55,7 +55,7 @@ from threefold.settings.sections.values import (
     secret_warning,
     warn_of_secret,
 )
-from threefold.settings.sections.web import ConsoleSection, PlanIfValid, PlanSection
+from threefold.settings.sections.web_sections import ConsoleSection, PlanIfValid, PlanSection
 
 _MAX_AMOUNT: Final = 10**15  # keeps every product of amounts finite
 

@@ -4,13 +4,14 @@ A *set* is a protected folder, file or bucket. The files agent (protect/files/st
 of a path whenever it changes, in an *entry* of the set's *journal*. Each start of an agent is a *run* of that journal.
 From time to time, a *manifest* replaces the journal so far.
 
-**The format.** object_keys.py lists the objects, version.py defines a version (with attributes.py), and objects.py the
-entries and manifests (with objects.py). set_stores.py reads and creates these objects on two of three stores.
+**The format.** set_keys.py lists the objects, file_version.py defines a version (with extended_attributes.py), and
+set_objects.py the entries and manifests (with set_objects.py). set_stores.py reads and creates these objects on two of
+three stores.
 
-**Storing a file.** journal_writer.py begins a run, which fences the earlier agent, and appends the entries. packing.py
-puts their content into packs.
+**Storing a file.** journal_writer.py begins a run, which fences the earlier agent, and appends the entries.
+pack_writer.py puts their content into packs.
 
-**Restoring a file.** catalogue.py loads the newest manifest and, with journal.py, the entries after it, into a
+**Restoring a file.** catalogue.py loads the newest manifest and, with journal_reader.py, the entries after it, into a
 temporary database (version_table.py, or version_table.py for the agent). choice.py decides which version of each path
 belongs to a recovery's target, and explains why that keeps the promise. choice.py encodes such a target.
 chunk_opener.py verifies the content, and protect/files/restoring/files_restore.py writes it.

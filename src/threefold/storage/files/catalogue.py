@@ -20,10 +20,12 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMaste
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
-from threefold.storage.files import object_keys, objects
+from threefold.storage.files import set_keys
+from threefold.storage.files import set_objects as objects
 from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree
-from threefold.storage.files.journal import WINDOW, JournalSlot, RewoundError, copies_of, read_journal
-from threefold.storage.files.objects import (
+from threefold.storage.files.file_version import Version, decode, microseconds, split, time_of
+from threefold.storage.files.journal_reader import WINDOW, JournalSlot, RewoundError, copies_of, read_journal
+from threefold.storage.files.set_objects import (
     ChunkPlace,
     ChunkRow,
     Container,
@@ -35,9 +37,8 @@ from threefold.storage.files.objects import (
     Unstored,
 )
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Version, decode, microseconds, split, time_of
 from threefold.storage.files.version_table import BlockTable, VersionTable
-from threefold.storage.quorum.parts import part_of, timeline_of
+from threefold.storage.quorum.log_parts import part_of, timeline_of
 from threefold.storage.stores.store import Unknown, Unreadable
 
 _PIECES_AT_ONCE: Final = 4
@@ -270,7 +271,7 @@ class Catalogue:
         for each in returned.values():
             await self._add_pieces(each)
         if self._salvage and not await self._is_whole(manifest):
-            self.summary.lost[object_keys.numbered(object_keys.MANIFESTS, self.stores.name, number)] = 0
+            self.summary.lost[set_keys.numbered(set_keys.MANIFESTS, self.stores.name, number)] = 0
         else:
             await self._add_pieces(manifest)
         return list(returned)
@@ -279,10 +280,10 @@ class Catalogue:
         """Return the manifests that were set aside and can be read now, by key, oldest first."""
         found = {}
         for number in set_aside(self.summary):
-            key = object_keys.numbered(object_keys.MANIFESTS, self.stores.name, number)
+            key = set_keys.numbered(set_keys.MANIFESTS, self.stores.name, number)
             with suppress(Damaged, Unavailable):
                 # The listing avoids a long wait for a lost pack while a store is away.
-                listed = await self.stores.listed(object_keys.prefix(object_keys.PACKS, self.stores.name))
+                listed = await self.stores.listed(set_keys.prefix(set_keys.PACKS, self.stores.name))
                 for old in (await self.stores.copies(key, objects.decode_manifest))[:1]:
                     packs = {old.containers[row[1]].key for row in (*old.version_pieces, *old.chunk_pieces)}
                     if packs <= listed and await self._is_whole(old):
@@ -352,7 +353,7 @@ class Catalogue:
 
         A manifest written from this catalogue would drop the entry permanently.
         """
-        key = object_keys.slot_key(self.stores.name, lost.run, lost.slot)
+        key = set_keys.slot_key(self.stores.name, lost.run, lost.slot)
         for store in self.stores.stores.values():
             answer = await store.read(key, length=1)
             if isinstance(answer, Unknown) and not isinstance(answer, Unreadable):
@@ -362,7 +363,7 @@ class Catalogue:
         """Apply the next slot of the journal to the catalogue. A slot without an entry is recorded as lost."""
         entry = slot.entry or JournalEntry(packs=self.summary.packs, settled=slot.slot)
         if slot.entry is None:
-            self.summary.lost.setdefault(object_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
+            self.summary.lost.setdefault(set_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
         self.summary.add(slot.run, slot.slot, entry)
         self.entries = self.entries + 1
         self._unseen = None
@@ -385,15 +386,15 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, SetManifest
 
     Raises Unavailable or Damaged.
     """
-    claim = await stores.newest(object_keys.CLAIMS, than)
+    claim = await stores.newest(set_keys.CLAIMS, than)
     while claim > than:
         for number in range(claim, than, -1):
-            key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
+            key = set_keys.numbered(set_keys.MANIFESTS, stores.name, number)
             if found := await stores.copies(key, objects.decode_manifest):
                 return number, found[0]
         # A manifest that was claimed since may have replaced the absent ones.
         before = claim
-        claim = await stores.newest(object_keys.CLAIMS, claim)
+        claim = await stores.newest(set_keys.CLAIMS, claim)
         if claim == before:
             break
     return None
@@ -401,9 +402,7 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, SetManifest
 
 def set_aside(summary: JournalSummary) -> list[int]:
     """Return the numbers of the manifests that were set aside because their pieces were lost, in order."""
-    return sorted(
-        key.number for key in map(object_keys.parse, summary.lost) if key and key.kind == object_keys.MANIFESTS
-    )
+    return sorted(key.number for key in map(set_keys.parse, summary.lost) if key and key.kind == set_keys.MANIFESTS)
 
 
 def _is_before(moment: Moment, time_us: int) -> bool:

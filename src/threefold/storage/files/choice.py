@@ -38,8 +38,8 @@ from typing import Any, Final, NamedTuple
 
 from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.output.json_value import json_value
-from threefold.storage.files.version import Kind, Version, microseconds
-from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.files.file_version import Kind, Version, microseconds
+from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 
 NO_LIMIT: Final = 2**63 - 1
 SHORTLY_US: Final = 60_000_000  # how long before its row a file may be deleted, or after its row be written
@@ -95,7 +95,7 @@ class Moment:
 
     @property
     def line(self) -> int:
-        """Return the moment's part and timeline as one number, its *line* (quorum/parts.py)."""
+        """Return the moment's part and timeline as one number, its *line* (storage/quorum/log_parts.py)."""
         return line_of(self.part, self.timeline)
 
 

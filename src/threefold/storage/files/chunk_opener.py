@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
-from threefold.storage.files.objects import ChunkPlace
+from threefold.storage.files.set_objects import ChunkPlace
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.pack import PackOpener
 

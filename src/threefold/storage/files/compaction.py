@@ -16,13 +16,13 @@ from typing import Final
 
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.storage.files import object_keys, objects
-from threefold.storage.files import version as versions
+from threefold.storage.files import file_version as versions
+from threefold.storage.files import set_keys, set_objects
 from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue, set_aside
 from threefold.storage.files.choice import SHORTLY_US, Horizon, RecoveryGap, VersionRetention
-from threefold.storage.files.journal import read_journal
-from threefold.storage.files.objects import ChunkRow, Container, NoticeKind, SetManifest
-from threefold.storage.files.packing import Packer
+from threefold.storage.files.journal_reader import read_journal
+from threefold.storage.files.pack_writer import Packer
+from threefold.storage.files.set_objects import ChunkRow, Container, NoticeKind, SetManifest
 from threefold.storage.files.set_stores import SetStores, read_groups
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.pack import PACK_BYTES, RECORD_BYTES, compress
@@ -32,7 +32,7 @@ _SPARSE_SHARE: Final = 0.7  # a pack with less live content is rewritten
 _SMALL_PACKS: Final = 8  # this many small packs are joined
 _READ_BYTES: Final = 8 * 2**20
 _PARALLEL: Final = 16
-_ROWS_IN_PIECE: Final = CHUNK_BYTES // objects.CHUNK_ROW_BYTES
+_ROWS_IN_PIECE: Final = CHUNK_BYTES // set_objects.CHUNK_ROW_BYTES
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,11 +69,11 @@ async def compact(
         async with open_catalogue(stores, settled=True) as catalogue:
             dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
             moving = await asyncio.to_thread(_to_move, catalogue, repack=repack)
-            is_newest = await stores.newest(object_keys.CLAIMS) == catalogue.manifest_number
+            is_newest = await stores.newest(set_keys.CLAIMS) == catalogue.manifest_number
             would_change = dropped or moving or catalogue.entries
             if dry_run or (is_newest and not would_change):
                 return Compacted(catalogue.manifest_number, False, dropped, sum(moving.values()))
-    number = await stores.claim(object_keys.CLAIMS)
+    number = await stores.claim(set_keys.CLAIMS)
     try:
         async with open_catalogue(stores, settled=True, salvage=salvage) as catalogue:
             dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
@@ -162,7 +162,7 @@ async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> 
 
     def new_id() -> str:
         """Return the id for the next pack that this compaction writes."""
-        return object_keys.new_pack_id(object_keys.BY_MANIFEST, number, next(indexes), stores.clock.new_id())
+        return set_keys.new_pack_id(set_keys.BY_MANIFEST, number, next(indexes), stores.clock.new_id())
 
     async with Uploads(stores.stores, stores.clock, in_memory=2) as uploads:
         await _move(catalogue, Packer(stores, uploads, new_id), moving)
@@ -187,7 +187,7 @@ async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -
     async def read(at: int) -> list[tuple[bytes, int, bytes]]:
         """Read the live chunks of one container, and return the name, size and compressed content of each."""
         rows = table.query("SELECT * FROM chunks WHERE container = ? ORDER BY offset", at)
-        wanted = [(row[0], objects.place_of(catalogue.containers, *row[1:])) for row in rows]
+        wanted = [(row[0], set_objects.place_of(catalogue.containers, *row[1:])) for row in rows]
         found = []
         for group in read_groups(wanted):
             try:
@@ -207,7 +207,7 @@ async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -
 
 
 def _compressed(
-    wanted: Sequence[tuple[bytes, objects.ChunkPlace]], plain: Iterable[bytes]
+    wanted: Sequence[tuple[bytes, set_objects.ChunkPlace]], plain: Iterable[bytes]
 ) -> list[tuple[bytes, int, bytes]]:
     """Compress chunks that were read, and return the name, plain size and compressed bytes that `Packer.add` takes."""
     return [(name, place.size, compress(each)) for (name, place), each in zip(wanted, plain, strict=True)]
@@ -242,7 +242,9 @@ def _chunk_pieces(catalogue: Catalogue, renumbered: dict[int, int]) -> Iterator[
     """
     last = b""
     while rows := catalogue.table.query("SELECT * FROM chunks WHERE name > ? ORDER BY 1 LIMIT ?", last, _ROWS_IN_PIECE):
-        yield objects.pack_rows((name, renumbered[at], offset, stored, size) for name, at, offset, stored, size in rows)
+        yield set_objects.pack_rows(
+            (name, renumbered[at], offset, stored, size) for name, at, offset, stored, size in rows
+        )
         last = rows[-1][0]
 
 
@@ -268,8 +270,8 @@ async def _publish(catalogue: Catalogue, number: int, manifest: SetManifest, hor
     answer. The membership of the stores is checked before and after.
     """
     stores = catalogue.stores
-    key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
-    body = objects.encode_manifest(manifest, key, stores.keyring, stores.nonce())
+    key = set_keys.numbered(set_keys.MANIFESTS, stores.name, number)
+    body = set_objects.encode_manifest(manifest, key, stores.keyring, stores.nonce())
     # A new branch may inherit versions from before the horizon.
     if horizon is not None and await _has_new_branch(catalogue):
         raise Unavailable(f"a new history of {stores.name} began during the compaction", hint="run the command again")
@@ -283,9 +285,9 @@ async def _has_new_branch(catalogue: Catalogue) -> bool:
     """Decide whether a run that the catalogue does not have yet has begun a branch, which may inherit old versions."""
     stores = catalogue.stores
     summary = catalogue.summary
-    for run in range(summary.run + 1, await stores.newest(object_keys.RUNS, summary.run) + 1):
-        found = await stores.copies(object_keys.slot_key(stores.name, run, 0), objects.decode_slot, wanted=QUORUM)
-        if any(isinstance(each, objects.JournalEntry) and each.branches for each in found):
+    for run in range(summary.run + 1, await stores.newest(set_keys.RUNS, summary.run) + 1):
+        found = await stores.copies(set_keys.slot_key(stores.name, run, 0), set_objects.decode_slot, wanted=QUORUM)
+        if any(isinstance(each, set_objects.JournalEntry) and each.branches for each in found):
             return True
     return False
 
@@ -296,18 +298,18 @@ async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: N
     Only the newest manifest without its pieces, and the headers of the journal since, are read. ``on_lost`` gets the
     key of each entry that no store has intact. Raises Unavailable or Damaged.
     """
-    number, manifest = await newer_manifest(stores, 0) or (0, SetManifest(objects.JournalSummary(), (), (), ()))
+    number, manifest = await newer_manifest(stores, 0) or (0, SetManifest(set_objects.JournalSummary(), (), (), ()))
     found: dict[str, int] = {}
     if number:
-        found[object_keys.numbered(object_keys.MANIFESTS, stores.name, number)] = 0
+        found[set_keys.numbered(set_keys.MANIFESTS, stores.name, number)] = 0
     containers = list(manifest.containers)
     async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
-        key = object_keys.slot_key(stores.name, each.run, each.slot)
+        key = set_keys.slot_key(stores.name, each.run, each.slot)
         found[key] = 0
         if each.entry is None:
             on_lost(key)
             continue
-        used = {row[1] for row in objects.unpack_rows(each.entry.chunks)}
+        used = {row[1] for row in set_objects.unpack_rows(each.entry.chunks)}
         containers += [each.entry.containers[at] for at in used]
     return found | {each.key: each.base + each.size for each in containers}
 
@@ -317,10 +319,10 @@ async def settled_manifest(stores: SetStores) -> tuple[int, SetManifest] | None:
 
     That is the manifest with the newest claim, if two stores have it. Raises Unavailable or Damaged.
     """
-    number = await stores.newest(object_keys.CLAIMS)
-    key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
-    copies = await stores.copies(key, objects.decode_manifest, wanted=QUORUM)
-    if len(copies) < QUORUM or await stores.newest(object_keys.CLAIMS, number) != number:
+    number = await stores.newest(set_keys.CLAIMS)
+    key = set_keys.numbered(set_keys.MANIFESTS, stores.name, number)
+    copies = await stores.copies(key, set_objects.decode_manifest, wanted=QUORUM)
+    if len(copies) < QUORUM or await stores.newest(set_keys.CLAIMS, number) != number:
         return None
     return number, copies[0]
 
@@ -331,24 +333,24 @@ def unneeded(name: str, number: int, manifest: SetManifest, listed: Iterable[str
     Before deleting them, the caller has to check that the manifest's packs exist.
     """
     named = {each.key for each in manifest.containers}
-    keys = ((each, object_keys.parse(each)) for each in listed if each not in named)
+    keys = ((each, set_keys.parse(each)) for each in listed if each not in named)
     return {each for each, at in keys if at and at.name == name and _is_replaced(at, number, manifest.summary)}
 
 
-def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.JournalSummary) -> bool:
+def _is_replaced(key: set_keys.Key, manifest: int, covered: set_objects.JournalSummary) -> bool:
     """Decide whether the manifest with this number supersedes an object that it does not name, so that it may go.
 
     ``covered`` is the manifest's summary. Claims stay. So do the slots after the end of a run, because one of them is
     its seal (invariant 4). A manifest that was set aside stays, with every pack that it may name.
     """
-    if key.kind == object_keys.JOURNAL:
+    if key.kind == set_keys.JOURNAL:
         covered_slots = covered.count if key.number == covered.run else covered.ends.get(key.number, 0)
         return key.index < covered_slots
     aside = set_aside(covered)
-    if aside and (key.writer == object_keys.BY_RUN or key.number <= aside[-1]):
+    if aside and (key.writer == set_keys.BY_RUN or key.number <= aside[-1]):
         return False
-    if key.writer == object_keys.BY_RUN:
+    if key.writer == set_keys.BY_RUN:
         return (key.number, key.index) < (covered.run, covered.packs)
-    if key.writer == object_keys.BY_MANIFEST:
+    if key.writer == set_keys.BY_MANIFEST:
         return key.number <= manifest
-    return key.kind == object_keys.MANIFESTS and key.number < manifest
+    return key.kind == set_keys.MANIFESTS and key.number < manifest

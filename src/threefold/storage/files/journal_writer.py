@@ -22,11 +22,11 @@ from typing import Final
 from threefold.kernel.errors import Damaged, Fenced, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.storage.files import object_keys, objects
+from threefold.storage.files import set_keys, set_objects
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.journal import WINDOW, JournalSlot, copies_of
-from threefold.storage.files.objects import JournalEntry, JournalSummary
-from threefold.storage.files.packing import Packer
+from threefold.storage.files.journal_reader import WINDOW, JournalSlot, copies_of
+from threefold.storage.files.pack_writer import Packer
+from threefold.storage.files.set_objects import JournalEntry, JournalSummary
 from threefold.storage.files.set_stores import TIMEOUT_S, SetStores, read_groups
 from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.vault.pack import compress
@@ -67,7 +67,7 @@ class JournalWriter:
             """Return the id for the run's next pack. Several threads may call this."""
             with self._counting:
                 self._packs += 1
-                return object_keys.new_pack_id(object_keys.BY_RUN, self.run, self._packs - 1, clock.new_id())
+                return set_keys.new_pack_id(set_keys.BY_RUN, self.run, self._packs - 1, clock.new_id())
 
         packer = Packer(self._stores, uploads, new_id)
         self._packers[packer] = self._packs
@@ -100,9 +100,9 @@ class JournalWriter:
         if packer is not None:
             self.discard(packer)
         packs = min(self._packers.values(), default=self._packs)
-        key = object_keys.slot_key(self._stores.name, self.run, self.sent)
+        key = set_keys.slot_key(self._stores.name, self.run, self.sent)
         entry = replace(entry, settled=self.settled, packs=packs)
-        body = objects.encode_entry(entry, own_pack, key, self._stores.keyring, self._stores.nonce())
+        body = set_objects.encode_entry(entry, own_pack, key, self._stores.keyring, self._stores.nonce())
         self._open[self.sent] = asyncio.create_task(self._write(self.sent, key, body))
         self.sent += 1
         return len(body)
@@ -136,7 +136,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[JournalSummary, int
     Raises Fenced, Unavailable, Damaged, and what ``still_members`` raises.
     """
     stores = catalogue.stores
-    writer = JournalWriter(stores, await stores.claim(object_keys.RUNS))
+    writer = JournalWriter(stores, await stores.claim(set_keys.RUNS))
     await stores.still_members()
     try:
         await catalogue.load()
@@ -145,7 +145,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[JournalSummary, int
         own = await asyncio.to_thread(opening, catalogue.summary, writer.run)
         async with stores.uploads(awaited=True) as uploads:
             packer = writer.packer(uploads)
-            entry, pack = await _with_own_content(stores, packer, objects.joined([*repeated, own]))
+            entry, pack = await _with_own_content(stores, packer, set_objects.joined([*repeated, own]))
             await uploads.finish()
         writer.append(replace(entry, follows=follows), pack, packer)
         await stores.unless_stalled(writer.wait_for_slots(1), TIMEOUT_S)
@@ -201,12 +201,12 @@ async def _seal(stores: SetStores, run: int, slot: int) -> bool:
 
     Raises TimeoutError if too few stores answer.
     """
-    key = object_keys.slot_key(stores.name, run, slot)
+    key = set_keys.slot_key(stores.name, run, slot)
 
     def is_seal(answer: Stored | KeyTaken) -> bool | None:
         """Decide whether a store's answer shows a seal in the slot. Return None if the object there is damaged."""
         try:
-            return isinstance(answer, Stored) or objects.is_seal(key, answer.existing, stores.keyring)
+            return isinstance(answer, Stored) or set_objects.is_seal(key, answer.existing, stores.keyring)
         except Damaged:
             return None
 
@@ -216,7 +216,7 @@ async def _seal(stores: SetStores, run: int, slot: int) -> bool:
         return found.count(True) >= QUORUM or False in found
 
     async with asyncio.timeout(TIMEOUT_S):
-        answers = await stores.create(key, objects.encode_marker(key, stores.keyring, stores.nonce()), decided)
+        answers = await stores.create(key, set_objects.encode_marker(key, stores.keyring, stores.nonce()), decided)
     return list(map(is_seal, answers)).count(True) >= QUORUM
 
 
@@ -242,9 +242,9 @@ async def _with_own_content(stores: SetStores, packer: Packer, entry: JournalEnt
 
     Chunks in packs are copied, too: a manifest may cover the original entry, and have replaced those packs.
     """
-    rows = objects.unpack_rows(entry.chunks)
+    rows = set_objects.unpack_rows(entry.chunks)
     for _, own in groupby(rows, itemgetter(1)):
-        for group in read_groups([(row[0], objects.place_of(entry.containers, *row[1:])) for row in own]):
+        for group in read_groups([(row[0], set_objects.place_of(entry.containers, *row[1:])) for row in own]):
             for (name, _), plain in zip(group, await stores.chunks(group), strict=True):
                 packer.add(name, len(plain), compress(plain))
                 await packer.upload_full()

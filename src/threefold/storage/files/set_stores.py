@@ -21,13 +21,13 @@ from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.storage.files import object_keys, objects
+from threefold.storage.files import set_keys, set_objects
 from threefold.storage.files.chunk_opener import ChunkOpener
-from threefold.storage.files.objects import ChunkPlace
+from threefold.storage.files.set_objects import ChunkPlace
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.confirm import KeyTaken, Stored
-from threefold.storage.stores.connections import CONNECTIONS
-from threefold.storage.stores.copies import OrderedCopies, are_arriving
+from threefold.storage.stores.connection_observer import CONNECTIONS
+from threefold.storage.stores.copy_order import OrderedCopies, are_arriving
 from threefold.storage.stores.downlink import CopyReads
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.reads import Reader
@@ -258,7 +258,7 @@ class SetStores:
         if not known and kind not in self._newest:
             known = await self._highest_listed(kind)
         known = max(known, self._newest.get(kind, 0))
-        while await self.copies(object_keys.numbered(kind, self.name, known + 1), objects.decode_slot):
+        while await self.copies(set_keys.numbered(kind, self.name, known + 1), set_objects.decode_slot):
             known += 1
         self._newest[kind] = known
         return known
@@ -268,8 +268,8 @@ class SetStores:
 
         Numbers have no gaps. One that follows a gap may be that of a stray file (stores/strays.py).
         """
-        listed = sorted(await self.listed(object_keys.prefix(kind, self.name)), reverse=True)
-        numbers = {key: parsed.number for key in listed if (parsed := object_keys.parse(key))}
+        listed = sorted(await self.listed(set_keys.prefix(kind, self.name)), reverse=True)
+        numbers = {key: parsed.number for key in listed if (parsed := set_keys.parse(key))}
         count = len(set(numbers.values()))
         for key, number in numbers.items():
             if number <= count or not await self._is_foreign(key):
@@ -286,7 +286,7 @@ class SetStores:
     def _is_no_object(self, key: str, body: bytes) -> bool:
         """Decide whether these bytes are certainly no writer's object. One with an unknown master key may be."""
         try:
-            objects.check_object(key, body, self.keyring)
+            set_objects.check_object(key, body, self.keyring)
         except Damaged as damage:
             return not isinstance(damage, UnknownMasterKey)
         return False
@@ -407,7 +407,7 @@ class SetStores:
         The number is above all that were claimed before, and no other writer gets it. Raises Unavailable.
         """
         number = await self.newest(kind)
-        if not number and kind == object_keys.RUNS:
+        if not number and kind == set_keys.RUNS:
             number = await self._reclaim_runs()
         if number:  # its writer may have reached one store only, whose loss would leave a gap
             await self._put_marker(kind, number)
@@ -425,15 +425,15 @@ class SetStores:
 
         A new run with such a number would take the old entries for its own newest ones.
         """
-        highest = await self._highest_listed(object_keys.JOURNAL)
+        highest = await self._highest_listed(set_keys.JOURNAL)
         for number in range(highest, 0, -1):  # after an interruption, a listing shows the highest
-            await self._put_marker(object_keys.RUNS, number)
+            await self._put_marker(set_keys.RUNS, number)
         return highest
 
     async def _put_marker(self, kind: str, number: int) -> bool:
         """Try to create the claim of a number on two stores, and return False if another writer's claim is there."""
-        key = object_keys.numbered(kind, self.name, number)
-        return await self.put(key, objects.encode_marker(key, self.keyring, self.nonce()))
+        key = set_keys.numbered(kind, self.name, number)
+        return await self.put(key, set_objects.encode_marker(key, self.keyring, self.nonce()))
 
     async def _create_on(
         self, store: ObjectStore, copies: OrderedCopies, ended: asyncio.Event, if_voter: bool
@@ -482,7 +482,7 @@ async def _header(
     start = await store.read(key, length=_FIRST_READ_BYTES)
     if not isinstance(start, bytes):
         return start
-    end = objects.header_end(key, start)
+    end = set_objects.header_end(key, start)
     if end <= len(start):
         return start
     earlier = reading[:]
@@ -497,10 +497,10 @@ async def _header(
 
 async def stored_sets(stores: Mapping[str, ObjectStore], clock: Clock | None = None) -> list[str]:
     """Return the names of all sets of files in the stores. Raises Unavailable if too few stores list them."""
-    listings = await _listed(stores, f"{object_keys.PREFIX}/{object_keys.RUNS}", clock)
+    listings = await _listed(stores, f"{set_keys.PREFIX}/{set_keys.RUNS}", clock)
     names: set[str] = set()
     for key, count in listings.most_common():
-        parsed = object_keys.parse(key)
+        parsed = set_keys.parse(key)
         if parsed and parsed.name not in names and (count > 1 or not await is_stray(stores.values(), key)):
             names.add(parsed.name)
     return sorted(names)

@@ -21,8 +21,8 @@ from operator import itemgetter
 from typing import Any, ClassVar, Final
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.storage.files import version as versions
-from threefold.storage.files.objects import ChunkRow
+from threefold.storage.files import file_version as versions
+from threefold.storage.files.set_objects import ChunkRow
 
 Row = tuple[bytes, int, bytes]  # the sort key, the number in the order of adding, and the record
 

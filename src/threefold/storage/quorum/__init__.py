@@ -9,9 +9,9 @@ that decides every race.
 what slot 0 of an epoch says about the earlier epochs. The protocol code performs no I/O: it hands out the requests of
 requests.py, and driver.py performs them. slot_view.py turns the answers of the stores into the state of one slot.
 
-**A commit.** protect/leader/stream.py receives the WAL. appender.py cuts it into entries (wal_buffer.py, limits.py),
-and log_writer.py creates them with storage/stores/frame_stream.py or storage/stores/remote.py. When they are on two
-stores, protect/leader/stream.py reports the new position to PostgreSQL.
+**A commit.** protect/leader/stream.py receives the WAL. appender.py cuts it into entries (wal_buffer.py,
+writer_limits.py), and log_writer.py creates them with storage/stores/frame_stream.py or storage/stores/remote.py. When
+they are on two stores, protect/leader/stream.py reports the new position to PostgreSQL.
 Later, builder.py joins the settled entries into segments of 16 MiB, bundles.py copies small entries into bundles, and
 trim.py deletes the entries that are in segments.
 
@@ -21,15 +21,15 @@ trim.py deletes the entries that are in segments.
 
 **A new leader.** leader_change.py has the order of the steps. store_status.py finds the stores that vote, claim.py
 claims an epoch, takeover.py ends the lower epochs, and start.py writes slot 0. If the primary cannot continue the log,
-a new part begins (parts.py). After a catch-up for Patroni, heirs.py says for which primary an epoch may begin.
+a new part begins (log_parts.py). After a catch-up for Patroni, heirs.py says for which primary an epoch may begin.
 
 **A store in an older state.** receipts.py remembers what each store has last confirmed. After a new connection,
 receipt_gate.py holds back the store's answers until it has shown that object.
 
 **A recovery.** recovery_reader.py returns the extent of the log and its WAL. It finds the end of the log with
 read_procedure.py, which shares log_walk.py with the take-over: segments.py finds the newest segment, and
-walked_entries.py collects the entries after it, some of them from entry_cache.py. timelines.py decrypts PostgreSQL's
-history files.
+walked_entries.py collects the entries after it, some of them from entry_cache.py. history_files.py decrypts
+PostgreSQL's history files.
 
 **Replacing a store.** membership.py has the rules, and announcements.py informs the processes that do not read the log.
 validation.py, deferred_entries.py and obsolete_keys.py decide what is copied to the new store.

@@ -39,7 +39,6 @@ from threefold.storage.quorum.builder import SegmentBuilder, SettledWal, WholeSe
 from threefold.storage.quorum.constants import QUORUM, WINDOW
 from threefold.storage.quorum.dispatcher import Dispatcher, Encoded, Send
 from threefold.storage.quorum.history import window_of
-from threefold.storage.quorum.limits import LIMITS, AppenderLimits
 from threefold.storage.quorum.objects import Header, LogObject, ObjectKind, raw_frame
 from threefold.storage.quorum.receipts import Receipts
 from threefold.storage.quorum.requests import Answer, Create
@@ -47,6 +46,7 @@ from threefold.storage.quorum.segments import segment_of
 from threefold.storage.quorum.send_queue import MAX_DAMAGED_READS, QueuedObject, SendQueue
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.wal_buffer import WalBuffer
+from threefold.storage.quorum.writer_limits import LIMITS, AppenderLimits
 from threefold.storage.stores.store import ABSENT, CreateResult, Unknown
 from threefold.storage.terms import StoreTerms
 

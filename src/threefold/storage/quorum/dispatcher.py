@@ -16,7 +16,6 @@ from math import inf
 from typing import Final
 
 from threefold.storage.quorum.constants import QUORUM, STORES, WINDOW
-from threefold.storage.quorum.limits import AppenderLimits
 from threefold.storage.quorum.line_budget import LineBudget
 from threefold.storage.quorum.object_keys import bundled_slot_keys
 from threefold.storage.quorum.objects import CompressedWal, Header
@@ -24,6 +23,7 @@ from threefold.storage.quorum.requests import Create, Read
 from threefold.storage.quorum.send_queue import QueuedObject, SendQueue
 from threefold.storage.quorum.short_bundles import ShortBundler
 from threefold.storage.quorum.third_copy import Resting, ThirdCopy
+from threefold.storage.quorum.writer_limits import AppenderLimits
 from threefold.storage.terms import StoreTerms
 
 _LATE_FACTOR: Final = 4  # the second copy of an entry may take so many times longer than the first

@@ -33,7 +33,7 @@ from threefold.storage.stores.store import (
     hangs,
     reconnections,
 )
-from threefold.storage.stores.transfer import line_timeout, paused_by_transfers
+from threefold.storage.stores.time_limits import line_timeout, paused_by_transfers
 
 # The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
 _MAX_ABANDONED_READS = 128

@@ -7,7 +7,7 @@ A later span overrides earlier ones from its start on. On the same timeline, the
 ends. A new timeline starts at its fork, which can be slightly before the end of the previous span: the bytes in between
 are an incomplete WAL record.
 
-The spans cover the newest part of the log (parts.py). Slot 0 also lists the earlier parts, each with its spans.
+The spans cover the newest part of the log (log_parts.py). Slot 0 also lists the earlier parts, each with its spans.
 """
 
 from __future__ import annotations
@@ -23,9 +23,9 @@ from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.constants import WINDOW
 from threefold.storage.quorum.heirs import Heir, Heirs
+from threefold.storage.quorum.log_parts import part_of, timeline_of
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, decode_membership, encode_membership
 from threefold.storage.quorum.objects import LogObject, ObjectKind
-from threefold.storage.quorum.parts import part_of, timeline_of
 
 _LENGTH = struct.Struct(">I")
 

@@ -35,7 +35,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.quorum.object_keys import announcement_key
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Unknown, list_pages
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 PREFIX: Final = "intake"
 _TIMEOUT_S: Final = 4.0

@@ -23,9 +23,9 @@ from threefold.storage.quorum.builder import SettledWal, effective_wal
 from threefold.storage.quorum.bundles import Bundle, last_bundle
 from threefold.storage.quorum.claim import claim
 from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.objects import LogObject
-from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.requests import Answers, Create, FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.segments import RETRY_PAUSE_S, segment_of
 from threefold.storage.quorum.slot_view import Scope, decode_answer

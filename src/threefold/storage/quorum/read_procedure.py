@@ -15,6 +15,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.history import earlier_parts, window_of
 from threefold.storage.quorum.list_procedure import listed
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.log_walk import (
     DAMAGED_LOG_HINT,
     LogState,
@@ -26,7 +27,6 @@ from threefold.storage.quorum.log_walk import (
 )
 from threefold.storage.quorum.membership import Membership, MembershipChangedError
 from threefold.storage.quorum.objects import SEAL_BYTES, LogObject
-from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.requests import Answers, FanOut, List, Pause, Procedure, Read
 from threefold.storage.quorum.segments import RETRY_PAUSE_S
 from threefold.storage.quorum.slot_view import (

@@ -27,14 +27,14 @@ from threefold.storage.quorum.declarations import Declared, list_declarations
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import EarlierPart, Piece, Span, pieces, systems_of
+from threefold.storage.quorum.history_files import open_history
+from threefold.storage.quorum.log_parts import part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
 from threefold.storage.quorum.objects import Codec, ObjectKind
-from threefold.storage.quorum.parts import part_of, timeline_of
 from threefold.storage.quorum.read_procedure import read_log, read_part
 from threefold.storage.quorum.slot_view import Keep, Scope
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, Format, StoreStatuses, read_store_statuses
-from threefold.storage.quorum.timelines import open_history
 from threefold.storage.stores.read_turns import taking_turns
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import ObjectStore, is_past
@@ -51,7 +51,7 @@ class Extent:
     """One part of the log at the time of reading: WAL [start, end), ending on PostgreSQL's ``timeline``.
 
     The keys of ``history_files`` are PostgreSQL's timelines. The timelines of `pieces` are lines, as in object keys
-    (parts.py). ``stores`` names the stores that were read, and ``notes`` are warnings for the user.
+    (log_parts.py). ``stores`` names the stores that were read, and ``notes`` are warnings for the user.
     """
 
     format: Format
@@ -469,7 +469,7 @@ def _slice(line: Sequence[SettledWal], start: Lsn, end: Lsn) -> bytes:
 
 
 async def _history(reader: Reader, keyring: Keyring, timeline: int) -> bytes:
-    """Read and decrypt PostgreSQL's history file of a timeline (a line, see parts.py).
+    """Read and decrypt PostgreSQL's history file of a timeline (a line, see log_parts.py).
 
     Raises Damaged if it is missing.
     """

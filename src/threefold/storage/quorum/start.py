@@ -15,10 +15,10 @@ from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.constants import QUORUM, WINDOW
 from threefold.storage.quorum.heirs import Heirs
 from threefold.storage.quorum.history import EarlierPart, History, Span, encode_start, heirs_of
+from threefold.storage.quorum.log_parts import part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, check_step
 from threefold.storage.quorum.objects import Header, LogObject, ObjectKind
-from threefold.storage.quorum.parts import part_of, timeline_of
 from threefold.storage.quorum.requests import Pause, Procedure
 from threefold.storage.quorum.segments import RETRY_PAUSE_S
 from threefold.storage.quorum.slot_view import Scope, SlotView, put
@@ -72,8 +72,8 @@ def opening_of_part(
 ) -> EpochOpening:
     """Return the contents of the slot 0 with which ``epoch`` starts a new part of the log, at the LSN ``at``.
 
-    ``timeline`` is the line of the new part (parts.py). The keyword arguments are stored with the previous part, as an
-    `EarlierPart`.
+    ``timeline`` is the line of the new part (log_parts.py). The keyword arguments are stored with the previous part, as
+    an `EarlierPart`.
 
     Raises ValueError if the previous part has a tail: another epoch must first bring it to two stores.
     """

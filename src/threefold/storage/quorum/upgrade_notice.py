@@ -29,7 +29,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.beacons import decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unreadable
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 KEY: Final = "beacons/upgrade"
 _FORMAT: Final = DocumentFormat("upgrade")

@@ -16,8 +16,8 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import decode_announcement
 from threefold.storage.quorum.bundles import key_of_bundle
 from threefold.storage.quorum.history import History, wal_of
+from threefold.storage.quorum.history_files import open_history
 from threefold.storage.quorum.objects import Codec, LogObject, ObjectKind
-from threefold.storage.quorum.timelines import open_history
 
 EntryFilter = Callable[[int, int], bool]
 

@@ -20,8 +20,8 @@ import google_crc32c
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.disk.bulk_file import BulkFile
 from threefold.kernel.errors import Damaged
-from threefold.storage.server.disk import Vanished, make_folder
-from threefold.storage.server.entries import BLOCK_BYTES, INLINE, CatalogEntry
+from threefold.storage.server.durable_io import Vanished, make_folder
+from threefold.storage.server.object_metadata import BLOCK_BYTES, INLINE, CatalogEntry
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -33,10 +33,12 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.storage.room import Room
 from threefold.storage.server.blobs import Blobs, BlobWriter
-from threefold.storage.server.catalog import BucketIndex, BucketPage, ObjectIndex
-from threefold.storage.server.compaction import compact_oldest, is_due, is_worth_a_pass
-from threefold.storage.server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, inodes_of, make_folder
-from threefold.storage.server.entries import (
+from threefold.storage.server.durable_io import DiskFull, FolderLock, NoNextFile, free_bytes, inodes_of, make_folder
+from threefold.storage.server.journal_compaction import compact_oldest, is_due, is_worth_a_pass
+from threefold.storage.server.journal_format import RecordKind
+from threefold.storage.server.journal_replay import open_journal
+from threefold.storage.server.object_index import BucketIndex, BucketPage, ObjectIndex
+from threefold.storage.server.object_metadata import (
     INLINE,
     LOCK_MODES,
     CatalogEntry,
@@ -45,9 +47,6 @@ from threefold.storage.server.entries import (
     encode_lock,
     encode_put,
 )
-from threefold.storage.server.journal import DurableCallback, Journal
-from threefold.storage.server.journal_format import RecordKind
-from threefold.storage.server.replay import open_journal
 from threefold.storage.server.s3 import (
     Precondition,
     S3Error,
@@ -57,6 +56,7 @@ from threefold.storage.server.s3 import (
     no_such_key,
     precondition_failed,
 )
+from threefold.storage.server.write_ahead_journal import DurableCallback, Journal
 
 _MARK_OR_INTENT: Final = re.compile(r"(^|/)prune/\d{8}T[^/]+$")
 # Old versions of files become unneeded only by a new manifest, which has a claim and packs of its own.

@@ -286,7 +286,7 @@ class HttpConnection(asyncio.Protocol):
         """Unregister the connection, and raise Disconnected in a handler that waits to read or to write."""
         self._server.connections.discard(self)
         self._transport = None
-        self._parser = None  # it refers to this connection, and the server rarely collects cycles (serve.py)
+        self._parser = None  # it refers to this connection, and the server rarely collects cycles (server_process.py)
         for waiter in (self._wake, self._drained):
             if waiter is not None and not waiter.done():
                 waiter.set_exception(Disconnected())

@@ -18,9 +18,9 @@ from typing import Final
 import google_crc32c
 
 from threefold.kernel.disk.atomic_file import sync_folder
-from threefold.storage.server.disk import Vanished, fill_with_zeros, write_all
-from threefold.storage.server.entries import JournalPosition
+from threefold.storage.server.durable_io import Vanished, fill_with_zeros, write_all
 from threefold.storage.server.journal_format import PAGE, FileHeader, encode_file_header
+from threefold.storage.server.object_metadata import JournalPosition
 
 _AT_EMPTY_PATH: Final = 0x1000
 _STATX_NLINK: Final = 0x4

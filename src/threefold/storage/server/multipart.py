@@ -19,10 +19,10 @@ from pathlib import Path
 from threefold.kernel.clock import Clock
 from threefold.storage.server import payload as checksums
 from threefold.storage.server.blobs import BlobWriter
-from threefold.storage.server.disk import make_folder
+from threefold.storage.server.durable_io import make_folder
 from threefold.storage.server.engine import Engine
-from threefold.storage.server.entries import BLOCK_BYTES, CatalogEntry
 from threefold.storage.server.http import IncomingRequest
+from threefold.storage.server.object_metadata import BLOCK_BYTES, CatalogEntry
 from threefold.storage.server.payload import Payload, receive
 from threefold.storage.server.s3 import Precondition, S3Error, bad_request, slow_down
 

@@ -1,6 +1,6 @@
 """The clients of S3, Google Cloud Storage, Azure Blob Storage and SFTP, behind one interface.
 
-Begin with store.py, which defines the interface and its answers, of which "unknown" is one. opening.py opens a store
+Begin with store.py, which defines the interface and its answers, of which "unknown" is one. open_store.py opens a store
 from its settings (address.py), with clients that clients.py creates. The result is the `RemoteStore` of remote.py,
 which chooses a client for each request. failures.py decides which errors are definite answers, and failures.py has the
 advice for the user. A new kind of store begins in these files. The package sftp has the whole client for SFTP.
@@ -11,9 +11,9 @@ s3_direct.py over the connections of http_pool.py, large creates with s3_bulk.py
 The library obstore sends all other requests. redirect.py finds a bucket that has another address. environment.py hides
 foreign environment variables from obstore, and clients.py explains why it refuses Google's credentials.
 
-Four modules make a slow line work. connections.py asks the kernel about progress and delay. With that, transfer.py
-decides when a request is late, transfer.py lengthens the callers' time limits, and downlink.py holds back the reads of
-further copies.
+Four modules make a slow line work. connection_observer.py asks the kernel about progress and delay. With that,
+time_limits.py decides when a request is late, time_limits.py lengthens the callers' time limits, and downlink.py holds
+back the reads of further copies.
 
 The package connecting decides when and where a connection is opened, for all processes of the machine.
 
@@ -27,6 +27,6 @@ objects in which processes report their state. reserve.py keeps room for a prune
 
 probe.py tests whether a store may vote, and lock_proof.py whether its retention locks hold. keeping_probe.py tests
 whether it keeps deleted objects (keeping.py), and keeping.py judges a bucket's answers. After an attack,
-recover/attack/unhide uses versions.py and object_version.py to bring back the objects that a versioned bucket hides.
-past.py uses them, and sftp/kept.py, to show a store as it was at an earlier time.
+recover/attack/unhide uses bucket_versions.py and object_version.py to bring back the objects that a versioned bucket
+hides. past.py uses them, and sftp/kept.py, to show a store as it was at an earlier time.
 """

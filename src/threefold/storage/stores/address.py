@@ -15,7 +15,7 @@ from urllib.parse import SplitResult, urlsplit
 
 from threefold.kernel.errors import BadInput
 from threefold.storage.stores.environment import uses_proxy
-from threefold.storage.stores.sftp.address import sftp_address
+from threefold.storage.stores.sftp.sftp_address import sftp_address
 
 PORTS = {"https": 443, "http": 80}
 _URL_HINT = (
@@ -40,7 +40,7 @@ class StoreConfig:
     provider: str = ""  # only a label for the failure domain
     headers: Mapping[str, str] = field(default_factory=dict, repr=False)  # sent with every request; may hold secrets
     allow_http: bool = False  # allow plain HTTP to other machines; to this machine it is always allowed
-    log_timeout: float = 5.0  # seconds that a small request may be without progress (transfer.py)
+    log_timeout: float = 5.0  # seconds that a small request may be without progress (time_limits.py)
     lock_mode: str = "COMPLIANCE"  # mode of new retention locks: COMPLIANCE or GOVERNANCE
     bulk_timeout: float = 60.0  # seconds that a pack or a segment may be without progress, while the store answers
     retries: int = 0  # by the client library; only for a bucket that is never written to (remote.py)

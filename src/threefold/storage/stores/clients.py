@@ -44,7 +44,7 @@ from threefold.storage.stores.remote import Clients
 from threefold.storage.stores.s3_bulk import S3BulkCreates
 from threefold.storage.stores.s3_direct import DirectS3
 from threefold.storage.stores.s3_lock import S3Locks
-from threefold.storage.stores.transfer import NO_LIMIT_S, Peer
+from threefold.storage.stores.time_limits import NO_LIMIT_S, Peer
 
 _KEY_TYPES: Final[tuple[str, ...]] = ("service_account",)
 _DEFAULT_TYPES: Final[tuple[str, ...]] = ("service_account", "authorized_user")
@@ -279,7 +279,7 @@ def _az(config: StoreConfig, place: StoreLocation) -> AzureStore:
 def _options(config: StoreConfig) -> dict[str, Any]:
     """Return the arguments of obstore's client that all providers share: timeouts, retries, headers and TLS.
 
-    transfer.py limits the time of requests. Only a client that repeats them itself needs limits of its own.
+    time_limits.py limits the time of requests. Only a client that repeats them itself needs limits of its own.
     """
     client: dict[str, Any] = {
         "allow_http": may_speak_http(config),

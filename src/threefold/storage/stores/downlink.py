@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, TypeVar
 
-from threefold.storage.stores.connections import CONNECTIONS, kernel_time, seconds_since
+from threefold.storage.stores.connection_observer import CONNECTIONS, kernel_time, seconds_since
 from threefold.storage.stores.store import Unknown
 
 T = TypeVar("T")

@@ -264,7 +264,7 @@ class RequestFailure:
     def damaged(self) -> bool:
         """Return whether the server reports that its copy of the object is damaged.
 
-        Only `threefold storage serve` reports this (server/app.py).
+        Only `threefold storage serve` reports this (storage/server/s3_api.py).
         """
         return self.status == 500 and self.code == "ObjectDamaged"
 

@@ -9,9 +9,9 @@ from typing import Any, Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from threefold.kernel.majority import QUORUM
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.store import ObjectStore, hangs
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 
 T = TypeVar("T")
 TIMEOUT_S: Final = 1.0
@@ -32,7 +32,7 @@ async def answers_before_deadline(
     Late requests are cancelled. A store that is known to hang gets only a short time once the other stores have
     answered, and one request to it continues in the background. With ``wait_for_all``, such a store gets the full time
     too, because the answer of every store matters. If ``within`` is None, the requests have only the time limits of the
-    stores. All times grow with the delay of the line (transfer.py).
+    stores. All times grow with the delay of the line (time_limits.py).
     """
     if not stores:
         return {}

@@ -17,11 +17,11 @@ import httptools
 from threefold.kernel.clock import Clock
 from threefold.kernel.network import tcp
 from threefold.kernel.protocols import frames
-from threefold.storage.stores.connections import ObservedConnection
+from threefold.storage.stores.connection_observer import ObservedConnection
 from threefold.storage.stores.failures import SILENT
 from threefold.storage.stores.s3_direct import DirectS3
 from threefold.storage.stores.store import CreateResult, StreamAnswers, StreamListener, Unknown
-from threefold.storage.stores.transfer import LOOK_INTERVAL_S, Deadline, Peer
+from threefold.storage.stores.time_limits import LOOK_INTERVAL_S, Deadline, Peer
 
 # The pause after an attempt to connect. It doubles until a frame has created an object, because a proxy may accept the
 # connection and still drop every create.

@@ -30,7 +30,7 @@ from threefold.kernel.protocols import frames
 from threefold.storage.room import ROOM_HEADER, Room, decode_room
 from threefold.storage.stores.connecting.dialer import Dialer
 from threefold.storage.stores.failures import SILENT, RequestFailure, not_connected, of_status
-from threefold.storage.stores.transfer import Deadline, Peer, any_small, on_socket
+from threefold.storage.stores.time_limits import Deadline, Peer, any_small, on_socket
 
 MAX_CONNECTING: Final = 10
 _MAX_CONNECTING_URGENT: Final = MAX_CONNECTING + 20  # enough for the race of probe.py
@@ -94,7 +94,7 @@ class ConnectionPool:
     async def send(self, head: bytes, body: bytes, seconds: float, *, urgent: bool = False) -> Outcome:
         """Send a request on the first connection that is free, and return the response's body or a Failure.
 
-        ``seconds`` limits the wait for a connection, and then the time without progress (transfer.py). An ``urgent``
+        ``seconds`` limits the wait for a connection, and then the time without progress (time_limits.py). An ``urgent``
         request gets a connection before all others.
         """
         loop = asyncio.get_running_loop()

@@ -18,7 +18,7 @@ from weakref import WeakSet
 
 from threefold.kernel.clock import Clock
 from threefold.storage.room import Room
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.health import SMALL, HealthBook, StoreOperation, Traffic
 from threefold.storage.stores.store import (
     CreateResult,

@@ -18,10 +18,10 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.words import moment as shown
 from threefold.storage.stores.address import StoreConfig, is_sftp
+from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
 from threefold.storage.stores.keeping import ATTACK_PAGE
 from threefold.storage.stores.object_version import DELETION_MARGIN, ObjectVersion, version_as_of
 from threefold.storage.stores.store import ABSENT, Gone, ListedObject, Page, Unknown
-from threefold.storage.stores.versions import BucketVersions, NoVersions
 
 if TYPE_CHECKING:
     from threefold.storage.stores.sftp.kept import KeptVersions

@@ -17,8 +17,8 @@ The test objects are under ``probe/{id}/`` and are deleted at the end. Throttled
 
 The test of listings uses three keys to a page. The test of deletes also creates a deleted key again.
 
-The SFTP client itself refuses to write to a server that cannot create exclusively or sync (sftp/writing.py). The first
-create then fails, and its reason names what the server lacks.
+The SFTP client itself refuses to write to a server that cannot create exclusively or sync (sftp/object_writer.py). The
+first create then fails, and its reason names what the server lacks.
 
 The checks of a store use a wrapper that retries throttled requests after a pause.
 Google Cloud Storage and Cloudflare R2 accept about one write per second to the same key, and answer 429 to more. The

@@ -5,9 +5,9 @@ Neither this class nor the client below it retries a create (``max_retries=0`` i
 would find its own object and report "exists". The only exception raised is for an invalid key, which is a bug of the
 caller.
 
-Time limits count from the last progress of a request (transfer.py). Small requests have ``log_timeout``; requests that
-move more than a megabyte have ``bulk_timeout``, unless the store falls silent. The size of a read is known when the
-response headers arrive, so a read detects an unresponsive store within ``log_timeout``.
+Time limits count from the last progress of a request (time_limits.py). Small requests have ``log_timeout``; requests
+that move more than a megabyte have ``bulk_timeout``, unless the store falls silent. The size of a read is known when
+the response headers arrive, so a read detects an unresponsive store within ``log_timeout``.
 
 On S3 with fixed credentials, creates, small overwrites and polled reads use direct connections (s3_direct.py,
 s3_bulk.py). A polled read has ``log_timeout`` whatever its size.
@@ -60,7 +60,7 @@ from threefold.storage.stores.store import (
     Unknown,
     Unreadable,
 )
-from threefold.storage.stores.transfer import (
+from threefold.storage.stores.time_limits import (
     NO_LIMIT_S,
     ONE_FLIGHT_BYTES,
     Carrier,

@@ -30,7 +30,7 @@ from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.storage.line.carrier import announce
 from threefold.storage.stores.connecting.dialer import Dialer
 from threefold.storage.stores.failures import RequestFailure, not_connected, of_status
-from threefold.storage.stores.transfer import HELD_UP_MAX_S, Peer
+from threefold.storage.stores.time_limits import HELD_UP_MAX_S, Peer
 
 _IDLE_MAX_S: Final = 15.0  # the network may drop an idle connection silently
 _RESPONSE_BYTES_MAX: Final = 65536

@@ -30,7 +30,7 @@ from threefold.kernel.network.http_client import (
 )
 from threefold.kernel.protocols.sigv4 import Signer
 from threefold.storage.stores.failures import SILENT, RequestFailure, not_connected, of_status
-from threefold.storage.stores.transfer import NO_LIMIT_S, Peer, any_download, sending
+from threefold.storage.stores.time_limits import NO_LIMIT_S, Peer, any_download, sending
 
 _UNTIL: Final = re.compile(r"<RetainUntilDate>([^<]{10,40})</RetainUntilDate>")
 _MAX_BODY_BYTES: Final = 65536

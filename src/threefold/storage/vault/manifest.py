@@ -119,7 +119,7 @@ class Summary:
     size: int  # of all files, uncompressed
     files: int
     tablespaces: tuple[Tablespace, ...] = ()
-    part: int = 0  # the part of the log with its WAL (quorum/parts.py)
+    part: int = 0  # the part of the log with its WAL (storage/quorum/log_parts.py)
     damaged_pages: tuple[DamagedFile, ...] = ()  # the server had them, and they were copied as they are
     is_single: bool = False  # prune has left a gap in the log after it. This is not in the manifest (copy_records.py)
 

@@ -232,8 +232,8 @@ class ServerRecord:
 class DocumentName:
     """The name of a server record that is stored as a document. Names sort in the order of the log.
 
-    ``line`` combines the part and the timeline (quorum/parts.py). ``lsn`` is the primary's position when the record was
-    read, so at or after the reload. ``loaded`` is the time of the reload.
+    ``line`` combines the part and the timeline (storage/quorum/log_parts.py). ``lsn`` is the primary's position when
+    the record was read, so at or after the reload. ``loaded`` is the time of the reload.
     """
 
     line: int

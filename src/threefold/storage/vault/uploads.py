@@ -7,7 +7,7 @@ nor uses up memory. Before its copy is cancelled, the slowest store gets a quart
 A store whose copy was cancelled before gets no extra time until it has finished an object again. A store keeps
 the one copy that it is receiving, so that those bytes do not cross the line twice.
 
-stores/copies.py decides when each copy begins, and how it shares the line with commits.
+storage/stores/copy_order.py decides when each copy begins, and how it shares the line with commits.
 
 If the outcome of a request is unknown, the same bytes are sent again. The answer "exists" is a success if the store has
 the same bytes.
@@ -30,7 +30,7 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_free, cancel_and_wait
 from threefold.storage.stores.confirm import KeyTaken, Stored
-from threefold.storage.stores.copies import OrderedCopies, create_in_background
+from threefold.storage.stores.copy_order import OrderedCopies, create_in_background
 from threefold.storage.stores.store import ObjectStore, Unknown
 
 _MAX_BYTES: Final = 32 * 2**20

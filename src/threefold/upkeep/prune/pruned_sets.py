@@ -18,11 +18,11 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 from threefold.storage.files.choice import Horizon, RecoveryGap
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
 from threefold.storage.files.set_stores import SetStores, stored_sets
-from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.log_parts import line_of
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.presence import has_one, presence_of
@@ -60,7 +60,7 @@ def by_set(keys: Iterable[str]) -> dict[str, list[str]]:
     """Group object keys by the name of their set of files. Keys of a later Threefold version are left out."""
     found: dict[str, list[str]] = {}
     for key in keys:
-        if parsed := object_keys.parse(key):
+        if parsed := set_keys.parse(key):
             found.setdefault(parsed.name, []).append(key)
     return found
 
@@ -110,7 +110,7 @@ class FileSets:
         found = FileGarbage()
         self._confirmed &= listed.keys()
         for name, keys in by_set(listed).items():
-            if not any(key.startswith(object_keys.prefix(object_keys.MANIFESTS, name)) for key in keys):
+            if not any(key.startswith(set_keys.prefix(set_keys.MANIFESTS, name)) for key in keys):
                 continue
             try:
                 found.unneeded |= await self._unneeded(name, keys, listed, set(listing))
@@ -130,7 +130,7 @@ class FileSets:
             raise Unavailable("their newest manifest is not on two stores yet")
         number, manifest = settled
         packs = {each.key for each in manifest.containers}
-        for key in sorted({*packs, object_keys.numbered(object_keys.MANIFESTS, name, number)}):
+        for key in sorted({*packs, set_keys.numbered(set_keys.MANIFESTS, name, number)}):
             if lacking := listing - listed.get(key, {}).keys():
                 raise Unavailable(f"{key} is missing on {', '.join(sorted(lacking))}; run `threefold store scrub`")
         asked = [(key,) for key in sorted(packs - self._confirmed)]
@@ -187,7 +187,7 @@ class NeededFiles:
 
     async def is_unneeded(self, key: str) -> bool:
         """Decide whether the object's set can do without it. If that is unknown, it counts as needed."""
-        parsed = object_keys.parse(key)
+        parsed = set_keys.parse(key)
         keys = await self._of(parsed.name) if parsed else None
         return keys is not None and key not in keys
 
@@ -200,7 +200,7 @@ class NeededFiles:
             except (Damaged, Unavailable) as error:
                 self.notes[name] = f"cannot check that the files of {name} are complete: {error.message}"
                 if isinstance(error, Damaged):
-                    self.unreadable.add(object_keys.prefix(object_keys.MANIFESTS, name))
+                    self.unreadable.add(set_keys.prefix(set_keys.MANIFESTS, name))
             self._cache[name] = self._clock.monotonic(), keys
         return self._cache[name][1]
 
@@ -208,6 +208,6 @@ class NeededFiles:
         """Read from the stores which keys the set ``name`` needs. Raises Damaged if its manifest is missing."""
         stores = SetStores(self._stores, self._keyring, self._clock, name)
         found = set(await needed(stores))
-        if not found and await stores.newest(object_keys.CLAIMS):  # only a set with files is compacted
+        if not found and await stores.newest(set_keys.CLAIMS):  # only a set with files is compacted
             raise Damaged("their manifest is missing")
         return found

@@ -51,8 +51,8 @@ from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.log_parts import PART_MAX
 from threefold.storage.quorum.objects import ZERO_LSN
-from threefold.storage.quorum.parts import PART_MAX
 from threefold.storage.vault.copy_records import CopyRecords
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.pack import pack_key

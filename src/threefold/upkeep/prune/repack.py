@@ -45,7 +45,7 @@ from threefold.storage.vault.manifest import Manifest, snapshot_key
 from threefold.storage.vault.pack import ChunkLocation, PackBuilder, adjacent_chunks
 from threefold.storage.vault.revisions import revised_id
 from threefold.storage.vault.uploads import create_with_retry
-from threefold.storage.vault.validation import check_object
+from threefold.storage.vault.vault_validation import check_object
 from threefold.upkeep.prune.sparse import RepackPlan
 
 _MAX_CONCURRENT_READS: Final = 3

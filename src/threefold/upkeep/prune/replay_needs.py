@@ -1,7 +1,7 @@
 """Determines what the snapshots need for their replay: segments of the log, and the primary's settings. Pure.
 
-**Segments.** LSNs of different parts (quorum/parts.py) are not comparable: a server that was restored to an earlier
-state writes the same LSNs again. So the LSN that snapshots need is tracked for each part separately.
+**Segments.** LSNs of different parts (storage/quorum/log_parts.py) are not comparable: a server that was restored to an
+earlier state writes the same LSNs again. So the LSN that snapshots need is tracked for each part separately.
 
 **Documents with the primary's settings.**
 The leader stores one after each reload or restart of the primary. A recovery takes the last one before its target
@@ -24,8 +24,8 @@ from typing import Final
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.log_parts import line_of, part_of
 from threefold.storage.quorum.object_keys import DOCUMENTS
-from threefold.storage.quorum.parts import line_of, part_of
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.server_record import DOCUMENT_KIND, DocumentName
 

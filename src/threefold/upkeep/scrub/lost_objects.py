@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.history import Piece
-from threefold.storage.quorum.parts import part_of
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.vault.manifest import Summary
 
 

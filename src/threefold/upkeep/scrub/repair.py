@@ -26,7 +26,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.rate_limit import RateLimit
-from threefold.storage.files import objects as file_objects
+from threefold.storage.files import set_objects as file_objects
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in
 from threefold.storage.quorum.degraded import DEGRADED
@@ -34,7 +34,7 @@ from threefold.storage.quorum.documents import open_document
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
-from threefold.storage.stores.copies import create_in_background
+from threefold.storage.stores.copy_order import create_in_background
 from threefold.storage.stores.store import ABSENT, Gone, Locked, ObjectStore, Unknown, Unreadable, list_keys
 from threefold.storage.terms import BUNDLE_PERIOD_S
 from threefold.storage.verification import verify_object

@@ -43,7 +43,7 @@ from enum import Enum
 from typing import Final
 
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.storage.files import object_keys as file_keys
+from threefold.storage.files import set_keys as file_keys
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.degraded import DEGRADED
 from threefold.storage.quorum.document_procedures import winning_digest

@@ -26,8 +26,8 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import Progress
-from threefold.storage.files import object_keys as file_keys
-from threefold.storage.files import objects as file_objects
+from threefold.storage.files import set_keys as file_keys
+from threefold.storage.files import set_objects as file_objects
 from threefold.storage.quorum.object_keys import FILES, TIMELINES, WAL, WRAPPED
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, claimed_log
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, digest_of

@@ -52,9 +52,9 @@ from threefold.recover.attack.unhide.store_pass import Unhide
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores import versions
+from threefold.storage.stores import bucket_versions
 from threefold.storage.stores.lock_proof import probe_lock
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.s3_lock import S3Locks
 from threefold.storage.stores.store import CreateResult
 from threefold.storage.terms import StoreTerms
@@ -168,7 +168,7 @@ def slot_object(key: str, kind: ObjectKind = ObjectKind.SEAL, log: int = LOG) ->
 async def test_every_mix_of_markers_and_versions_ends_as_before_the_attack(
     system: System, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(versions, "PAGE_VERSIONS", 7)
+    monkeypatch.setattr(bucket_versions, "PAGE_VERSIONS", 7)
     before = await system.live(days=5)
     assert system.deleted >= {"log", "wal", "packs", "snapshots", "prune"}
     assert not await system.shows_signs()
@@ -208,7 +208,7 @@ async def test_an_interrupted_run_leaves_no_voting_store_and_no_snapshot_without
 ) -> None:
     before = await system.live(days=2)
     system.delete(*before)
-    put, written = versions.BucketVersions.put_on_top, []
+    put, written = bucket_versions.BucketVersions.put_on_top, []
 
     async def put_until_a_pack(bucket: Any, key: str, body: bytes, *, replaces: bool) -> None:
         if key.startswith("packs/"):
@@ -218,7 +218,7 @@ async def test_an_interrupted_run_leaves_no_voting_store_and_no_snapshot_without
         written.append(key)
 
     with monkeypatch.context() as patch:
-        patch.setattr(versions.BucketVersions, "put_on_top", put_until_a_pack)
+        patch.setattr(bucket_versions.BucketVersions, "put_on_top", put_until_a_pack)
         running = asyncio.create_task(system.unhide())
         await asyncio.wait([running])
     assert written

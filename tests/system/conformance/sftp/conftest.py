@@ -11,7 +11,7 @@ from tests.support.storage import sftp_servers
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer
 from tests.support.waiting import HANG_S
-from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.store import ObjectStore
 
 

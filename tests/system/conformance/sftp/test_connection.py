@@ -14,9 +14,9 @@ from tests.support.storage.sftp_filter import SERVER
 from tests.support.waiting import Polls, outlast, until
 from threefold.storage.line.carrier import Rules, Urgency
 from threefold.storage.line.sharing import background_rules, the_line
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.sftp import connection
+from threefold.storage.stores.sftp import ssh_connection
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Unknown
 
 _SILENT = Unknown("S1 did not answer in time")
@@ -46,7 +46,7 @@ async def test_many_stores_share_one_connection(sessions, start, connect) -> Non
 
 
 async def test_an_idle_connection_is_closed_and_opened_again(server, store, folder, monkeypatch) -> None:
-    monkeypatch.setattr(connection, "IDLE_S", 0.1)
+    monkeypatch.setattr(ssh_connection, "IDLE_S", 0.1)
     assert await store.create("log/1", b"x") is CreateResult.CREATED
     await until(lambda: len(server.processes()) == 1, "the end of the session")
     assert await store.create("log/2", b"x") is CreateResult.CREATED

@@ -15,7 +15,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.storage.stores.confirm import Stored, create_confirmed
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.sftp.admin import declare_empty
-from threefold.storage.stores.sftp.session import SftpSession
+from threefold.storage.stores.sftp.sftp_session import SftpSession
 from threefold.storage.stores.store import ABSENT, CreateResult, Full, Unknown, list_keys
 
 

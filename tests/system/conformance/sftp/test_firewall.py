@@ -12,10 +12,10 @@ from tests.support.line import Line, missing_requirement, office_line
 from tests.support.name_server import name_server
 from tests.support.waiting import HANG_S, Polls, outlast
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import CallerRole
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.opening import StoreConfig, await_turns, open_store
-from threefold.storage.stores.sftp import connection, login
+from threefold.storage.stores.open_store import StoreConfig, await_turns, open_store
+from threefold.storage.stores.sftp import ssh_connection, ssh_login
 from threefold.storage.stores.store import ABSENT, Unknown
 
 __all__ = ["name_server"]  # a fixture
@@ -33,7 +33,7 @@ async def _command(
     config: StoreConfig, notes: list[str] | None = None, role: CallerRole = CallerRole.COMMAND
 ) -> object:
     """Reads an object as a new process does."""
-    login._experiences.clear()
+    ssh_login._experiences.clear()
     async with connecting_as(role, ([] if notes is None else notes).append):
         await await_turns([config])
         return await _read(config)
@@ -98,11 +98,11 @@ async def test_the_login_of_a_command_ends_the_pause_of_another_process(start, c
     assert await resident.read("format") == refusal
     away.rename(server.key_file.with_suffix(".pub"))
     assert await resident.read("format") == refusal
-    of_resident = dict(login._experiences)
+    of_resident = dict(ssh_login._experiences)
     assert "threefold check" in (await _command(server.config, role=CallerRole.MONITOR)).hint
     assert await _command(server.config) is ABSENT
-    login._experiences.update(of_resident)
-    await outlast(connection._ASK_INTERVAL_S)
+    ssh_login._experiences.update(of_resident)
+    await outlast(ssh_connection._ASK_INTERVAL_S)
     assert await resident.read("format") is ABSENT
 
 

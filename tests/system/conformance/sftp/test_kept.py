@@ -17,15 +17,15 @@ from tests.support.storage.sftp_servers import SftpServer
 from tests.support.waiting import HANG_S
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold.storage.stores.bucket_versions import NoVersions
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.object_version import version_as_of
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.sftp import kept, packets
 from threefold.storage.stores.sftp.admin import declare_empty, stores_below
 from threefold.storage.stores.sftp.kept import KeptVersions, keeping_of_server
-from threefold.storage.stores.sftp.session import SftpSession
+from threefold.storage.stores.sftp.sftp_session import SftpSession
 from threefold.storage.stores.store import ABSENT, CreateResult, Unknown, Unmarked, digest_of, list_keys, obstacles_of
-from threefold.storage.stores.versions import NoVersions
 
 CLOCK = SystemClock()
 PYTHONS = ["", *(pytest.param(each, marks=pytest.mark.slow) for each in (conda.OLDEST_PYTHON, conda.NEWEST_PYTHON))]

@@ -11,7 +11,7 @@ import pytest
 
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.storage.stores.sftp.admin import declare_empty, fetch_host_key
-from threefold.storage.stores.sftp.login import needs_passphrase
+from threefold.storage.stores.sftp.ssh_login import needs_passphrase
 from threefold.storage.stores.store import ABSENT, Unknown
 
 

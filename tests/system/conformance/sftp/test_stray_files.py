@@ -18,7 +18,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.reserve import ask_room
-from threefold.storage.stores.sftp.address import sftp_address
+from threefold.storage.stores.sftp.sftp_address import sftp_address
 from threefold.storage.stores.store import ABSENT, CreateResult, Full, Obstructed, Unknown, list_keys
 
 EPOCH = "log/00000001"

@@ -24,7 +24,7 @@ from tests.system.differential.generator import STORES
 from tests.system.differential.postgres import Wrong
 from tests.system.differential.site import Site, events, kill
 from threefold.postgres.binaries import find_binaries
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 
 SET = "uploads"
 RELEASED = "72964a72"
@@ -119,7 +119,7 @@ class FilesSite(Site):
 
     def has_stored_manifest(self) -> bool:
         """Whether a storage server's files contain the key of one of the set's manifests."""
-        key = object_keys.numbered(object_keys.MANIFESTS, SET, 1).encode()
+        key = set_keys.numbered(set_keys.MANIFESTS, SET, 1).encode()
         return any(key in each.read_bytes() for each in self.stores.rglob("*") if each.is_file())
 
     def new_target(self) -> Path:

@@ -20,7 +20,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
 from threefold.recover.folder.running_mark import is_present
 from threefold.recover.folder.system_id import system_id
-from threefold.settings.sections.drill import DEFAULT_PLAN
+from threefold.settings.sections.drill_section import DEFAULT_PLAN
 
 
 async def _prepare(visit: Visit, fields: Fields) -> Preview:

@@ -22,7 +22,7 @@ from threefold.protect.files.restoring.files_doubts import doubts_of
 from threefold.protect.files.wiring.referenced_sets import live_root_of
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Why
-from threefold.storage.files.version import Kind, Version, microseconds, shown
+from threefold.storage.files.file_version import Kind, Version, microseconds, shown
 
 _BYTES_PER_S: Final = 20e6
 _FILES_PER_S: Final = 1000

@@ -22,7 +22,7 @@ from threefold.features.drill.reports.report_verification import HINTS, verify_e
 from threefold.features.drill.reports.signed_files import FILE_NAMES, JSON, Files, ReportSigner
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.kernel.errors import Damaged, NotFound
-from threefold.settings.sections.drill import DEFAULT_PLAN
+from threefold.settings.sections.drill_section import DEFAULT_PLAN
 
 _MAX_BARS: Final = 8
 _MIN_SLOTS: Final = 4

@@ -20,8 +20,8 @@ from threefold.kernel.errors import Damaged, NotFound, Refused
 from threefold.protect.files.restoring import browse
 from threefold.protect.files.restoring.in_place import with_parents
 from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.file_version import Version, shown
 from threefold.storage.files.set_stores import stored_sets
-from threefold.storage.files.version import Version, shown
 
 _PAGE_SIZE: Final = 100
 _MAX_PATHS_OF_SET: Final = 100_000  # counting them takes about a second

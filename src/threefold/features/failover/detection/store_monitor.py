@@ -33,7 +33,7 @@ from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.wake_up import request_wake_up
 from threefold.storage.stores.beacons import PREFIX as BEACONS
 from threefold.storage.stores.beacons import beacon_keys, decode_copies, list_beacons, read_beacon
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page
 
 ROUND_S: Final = 1.0

@@ -53,9 +53,9 @@ from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.history import systems_of
 from threefold.storage.quorum.kept_data import checked_fence, stores_with_their_data
+from threefold.storage.quorum.log_parts import timeline_of
 from threefold.storage.quorum.membership import ConfiguredStores, MembershipChangedError, StoreReplacedError
 from threefold.storage.quorum.objects import Codec
-from threefold.storage.quorum.parts import timeline_of
 from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, Extent, agreed_format
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import log_after_start, opening, start

@@ -33,7 +33,7 @@ from threefold.protect.reports.lost_commits import LossCount
 from threefold.recover.plan.recovery_log import OpenLog, opened_log
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.storage.quorum.history import EarlierPart
-from threefold.storage.quorum.parts import line_of, timeline_of
+from threefold.storage.quorum.log_parts import line_of, timeline_of
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault

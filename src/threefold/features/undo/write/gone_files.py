@@ -41,7 +41,7 @@ from threefold.protect.files.rows.row_queries import has_tables
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Moment, as_tree
-from threefold.storage.files.version import Kind, Version, shown
+from threefold.storage.files.file_version import Kind, Version, shown
 
 _EXAMPLES: Final = 20
 _STATES: Final = {

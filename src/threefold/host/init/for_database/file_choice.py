@@ -29,8 +29,8 @@ from threefold.protect.applications.database_pattern import EVERY_DATABASE, excl
 from threefold.protect.applications.known_applications import Application, PresetFiles
 from threefold.protect.applications.uncovered import filestore_in, folders_in_use, has_sign, path_within, places_of
 from threefold.protect.files.rows.references import Reference
-from threefold.settings.sections.files import FileSet
-from threefold.storage.files.version import shown
+from threefold.settings.sections.files_section import FileSet
+from threefold.storage.files.file_version import shown
 
 EXAMPLE_QUERY: Final = "SELECT file_name AS path FROM documents"
 _MAX_NAMED: Final = 3

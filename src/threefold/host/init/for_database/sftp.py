@@ -32,11 +32,11 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.parsing import text_file
 from threefold.settings.no_credentials import variables_of
-from threefold.settings.sections.store import SECRET_FILES, SHOW_HOST_KEYS, Store, problem_in
+from threefold.settings.sections.store_section import SECRET_FILES, SHOW_HOST_KEYS, Store, problem_in
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.connecting.caller import connecting_as
-from threefold.storage.stores.connecting.policy import CallerRole
-from threefold.storage.stores.sftp.address import host_keys
+from threefold.storage.stores.connecting.connection_policy import CallerRole
+from threefold.storage.stores.sftp.sftp_address import host_keys
 
 _FORM: Final = "write sftp://USER@HOST/PATH, or with a port sftp://USER@HOST:PORT/PATH"
 _SCHEME: Final = re.compile(r"(sftp|ssh|scp):(?P<slashes>//)?", re.IGNORECASE)
@@ -187,7 +187,7 @@ def _host_key_at(name: str, url: str, dialogue: Dialogue) -> str:
 
 def _login(name: str, values: dict[str, str], dialogue: Dialogue) -> dict[str, str]:
     """Find the private key with its passphrase, or the password: in the URL, in the environment, or by asking."""
-    from threefold.storage.stores.sftp.login import needs_passphrase  # noqa: PLC0415 - the SSH library loads slowly
+    from threefold.storage.stores.sftp.ssh_login import needs_passphrase  # noqa: PLC0415 - the SSH library loads slowly
 
     key_variable, secret_variable = variables_of(name)
     key = values.get("private_key") or os.environ.get(key_variable, "")
@@ -238,7 +238,7 @@ def _private_key(name: str, given: str) -> str:
 
 def _require_readable_key(name: str, values: dict[str, str], secrets: dict[str, str]) -> None:
     """Raise BadInput for a damaged key or a wrong passphrase, before a folder is made with it."""
-    from threefold.storage.stores.sftp.login import login_of  # noqa: PLC0415 - the SSH library loads slowly
+    from threefold.storage.stores.sftp.ssh_login import login_of  # noqa: PLC0415 - the SSH library loads slowly
 
     config = StoreConfig(name, values["url"], host_key=values["host_key"])
     login_of(replace(config, secret_access_key=secrets["private_key"], key_passphrase=secrets.get("key_passphrase")))

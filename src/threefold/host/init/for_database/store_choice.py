@@ -23,7 +23,7 @@ from threefold.host.init.for_database.sftp import names_sftp, refuse_unknown_key
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
-from threefold.settings.sections.store import Store, has_private_address, problem_in
+from threefold.settings.sections.store_section import Store, has_private_address, problem_in
 from threefold.storage.stores.address import StoreConfig, location_of, region_of, shares_objects
 from threefold.storage.stores.redirect import REGION_NAME, bucket_region
 

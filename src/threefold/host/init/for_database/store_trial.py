@@ -31,14 +31,14 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailab
 from threefold.protect.leader.log_init import require_separate
 from threefold.settings.components import config_of
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.settings.sftp_markers import mark_new_system
 from threefold.storage.quorum.object_keys import FORMAT
-from threefold.storage.server.serve import create_bucket
+from threefold.storage.server.server_process import create_bucket
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import IDENTITY, identity_of
 from threefold.storage.stores.keeping import Keeping
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import CreateResult, ObjectStore
 

@@ -19,7 +19,7 @@ from threefold.host.init.for_database.store_trial import Trial
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import milliseconds, together
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store import places_of
+from threefold.settings.sections.store_section import places_of
 from threefold.upkeep.prune.prune_wiring import policy_of
 
 _HIGH_DELAY_S: Final = 0.1

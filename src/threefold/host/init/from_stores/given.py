@@ -35,7 +35,7 @@ from threefold.kernel.process.child_process import python_command, start_child
 from threefold.kernel.protocols.sigv4 import Signer
 from threefold.recover.before.find_systems import NAME, has_system, listed, search_store
 from threefold.settings.no_credentials import variables_of
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import IDENTITY
 

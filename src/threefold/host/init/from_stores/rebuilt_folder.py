@@ -27,9 +27,9 @@ from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.home import REPLICATION_USER, SUPERUSER
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
-from threefold.settings.sections.desk import CA_FILE, KEY_FILE
+from threefold.settings.sections.desk_section import CA_FILE, KEY_FILE
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.store import SECRET_FILES, Store
+from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.settings.sections.toml_tables import OFF, Tables, to_text
 from threefold.settings.stored_settings import WITHHELD
 

@@ -16,7 +16,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.recover.before.find_systems import has_system
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.store import Store
+from threefold.settings.sections.store_section import Store
 from threefold.settings.sections.toml_tables import Tables, with_store
 from threefold.storage.stores.store import Unknown, Unmarked
 

@@ -47,9 +47,9 @@ from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.store_status import Format, classify_stores
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
-from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ObjectStore, Unknown
-from threefold.storage.stores.transfer import line_timeout
+from threefold.storage.stores.time_limits import line_timeout
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
 

@@ -24,7 +24,7 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.kernel.protocols.phone_address import phone_address
-from threefold.settings.sections.alerts import REFERENCE_PREFIXES
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import KeyPath, dotted, off_paths, switched_on, with_keys_switched_on
 from threefold.settings.sections.values import is_address

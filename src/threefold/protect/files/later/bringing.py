@@ -41,7 +41,7 @@ from threefold.protect.files.sources.holes import FileNamer, space_of
 from threefold.protect.files.sources.path_changes import ancestors
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
-from threefold.storage.files.version import Flag, Kind, Version, decode, encode, is_safe
+from threefold.storage.files.file_version import Flag, Kind, Version, decode, encode, is_safe
 from threefold.storage.files.version_table import Scratch
 
 _PAGE: Final = 1000

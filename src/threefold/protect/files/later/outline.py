@@ -10,10 +10,10 @@ import asyncio
 from dataclasses import replace
 from typing import Final
 
-from threefold.storage.files import objects
-from threefold.storage.files import version as versions
+from threefold.storage.files import file_version as versions
+from threefold.storage.files import set_objects
 from threefold.storage.files.catalogue import Catalogue, newer_manifest
-from threefold.storage.files.journal import read_journal
+from threefold.storage.files.journal_reader import read_journal
 from threefold.storage.files.set_stores import SetStores
 
 MAX_SMALL_FILES: Final = 1000
@@ -61,7 +61,7 @@ async def outline_of_large_set(stores: SetStores) -> Catalogue | None:
             manifest = newest[1]
             outline.summary = manifest.summary
             for name, *place in manifest.version_pieces:  # in tree order, so the root comes first
-                (piece,) = await stores.chunks([(name, objects.place_of(manifest.containers, *place))])
+                (piece,) = await stores.chunks([(name, set_objects.place_of(manifest.containers, *place))])
                 outline.table.add(await asyncio.to_thread(measure.roots_of, piece))
                 if measure.has_many_files:
                     break

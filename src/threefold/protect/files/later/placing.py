@@ -27,7 +27,7 @@ from threefold.protect.files.restoring import target_disk
 from threefold.protect.files.restoring.restore_result import PathTally, Restored
 from threefold.protect.files.restoring.target_attributes import AttributeWriter, OwnerMapping
 from threefold.protect.files.sources.file_source import LATER_STAGING
-from threefold.storage.files.version import Version
+from threefold.storage.files.file_version import Version
 
 _NEW_FOLDER: Final = b"folder"  # in the staging folder
 _MAX_KNOWN_FOLDERS: Final = 100_000

@@ -29,7 +29,7 @@ from threefold.kernel.errors import Refused
 from threefold.protect.files.restoring import target_disk
 from threefold.protect.files.sources.file_source import LATER_RECORD, LATER_STAGING
 from threefold.protect.reports.files_beacon import RestoreLeft
-from threefold.storage.files.version import Version
+from threefold.storage.files.file_version import Version
 from threefold.storage.files.version_table import Scratch
 
 OPEN_FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW

@@ -17,9 +17,9 @@ from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
-from threefold.storage.files.objects import JournalEntry, JournalSummary, NoticeKind, SetNotice, Volume
-from threefold.storage.files.version import shown, time_of
-from threefold.storage.quorum.parts import part_of
+from threefold.storage.files.file_version import shown, time_of
+from threefold.storage.files.set_objects import JournalEntry, JournalSummary, NoticeKind, SetNotice, Volume
+from threefold.storage.quorum.log_parts import part_of
 
 _MAX_NOTICES: Final = 20  # of one kind at a time
 _MAX_NAMED: Final = 3

@@ -10,7 +10,7 @@ from functools import cache
 
 from threefold.kernel.parsing.time_text import iso
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.version import time_of
+from threefold.storage.files.file_version import time_of
 
 
 def retired_sets(stored: Sequence[Catalogue], configured: Collection[str]) -> dict[str, str]:

@@ -17,7 +17,7 @@ from threefold.kernel.output import words
 from threefold.protect.files.reporting.gaps import MassChange
 from threefold.protect.files.sources.path_changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
-from threefold.storage.files.version import Kind, Version, shown
+from threefold.storage.files.file_version import Kind, Version, shown
 
 _PAUSE_US: Final = 120_000_000  # a longer pause between two changes begins the count again
 _QUIET_US: Final = 600_000_000  # after this long without a change, a file is no longer busy

@@ -12,7 +12,7 @@ from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.parsing.time_text import iso, read_moment
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen, Why
-from threefold.storage.files.version import Kind, Version, below, shown, sort_key, time_of
+from threefold.storage.files.file_version import Kind, Version, below, shown, sort_key, time_of
 
 
 @dataclass(slots=True)

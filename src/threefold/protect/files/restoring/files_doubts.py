@@ -15,9 +15,9 @@ from threefold.protect.files.restoring.browse import full_name, milliseconds, st
 from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
-from threefold.storage.files.objects import NoticeKind, SetNotice
-from threefold.storage.files.version import Kind, Version, decode, microseconds, origin_of, shown, time_of
-from threefold.storage.quorum.parts import part_of
+from threefold.storage.files.file_version import Kind, Version, decode, microseconds, origin_of, shown, time_of
+from threefold.storage.files.set_objects import NoticeKind, SetNotice
+from threefold.storage.quorum.log_parts import part_of
 
 _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
 _REVIEW_US: Final = 10_000_000  # the first scan of a run begins with the volumes

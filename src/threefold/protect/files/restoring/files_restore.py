@@ -31,8 +31,8 @@ from threefold.protect.files.restoring.writer import Existing, TargetWriter
 from threefold.protect.files.sources.holes import FileNamer
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import NO_LIMIT, Chosen
+from threefold.storage.files.file_version import shown
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import shown
 
 __all__ = ["Existing", "Restored", "is_temporary", "lack_of_room", "restore_files", "sync_files"]
 

@@ -11,7 +11,7 @@ from threefold.kernel.errors import BadInput, NotFound
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
-from threefold.storage.files.version import Kind, Version, sort_key
+from threefold.storage.files.file_version import Kind, Version, sort_key
 
 
 def live_root(files: ReferencedSet, *, is_file: bool = False) -> Path:

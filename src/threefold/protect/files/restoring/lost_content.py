@@ -12,12 +12,12 @@ from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.protect.reports.lost_data import INTACT, Damage, Gone
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.compaction import needed
-from threefold.storage.files.objects import ChunkPlace
+from threefold.storage.files.file_version import Version, decode, time_of
+from threefold.storage.files.set_objects import ChunkPlace
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Version, decode, time_of
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, hangs
 from threefold.storage.vault.presence import absent_objects, silent_stores
@@ -107,7 +107,7 @@ async def remedy_for_lost_beginning(stores: SetStores) -> str:
 
     If the claims of the runs are lost too, only a listing keeps a new run from reusing a number. A new name is safer.
     """
-    has_runs = await stores.listed(object_keys.prefix(object_keys.RUNS, stores.name))
+    has_runs = await stores.listed(set_keys.prefix(set_keys.RUNS, stores.name))
     first = "" if has_runs else "give the set a new name in [[files]], and "
     return f"if `threefold store unhide` cannot bring it back, {first}restart the files agent to store all files again"
 
@@ -132,18 +132,18 @@ async def _shows_loss(stores: SetStores, *, was_stored: bool) -> bool:
         return bool(lost_entries or await _absent(stores, keys))
     if was_stored:
         return True
-    for kind in (object_keys.CLAIMS, object_keys.PACKS):
-        if await stores.listed(object_keys.prefix(kind, stores.name)):
+    for kind in (set_keys.CLAIMS, set_keys.PACKS):
+        if await stores.listed(set_keys.prefix(kind, stores.name)):
             return True
-    slots = await stores.listed(object_keys.prefix(object_keys.JOURNAL, stores.name))
-    return any(key and key.index for key in map(object_keys.parse, slots))
+    slots = await stores.listed(set_keys.prefix(set_keys.JOURNAL, stores.name))
+    return any(key and key.index for key in map(set_keys.parse, slots))
 
 
 async def _absent(stores: SetStores, keys: Collection[str]) -> dict[str, frozenset[str]]:
     """Return the packs and the entries among ``keys`` that no store shows, as `absent_objects` does."""
     found: dict[str, frozenset[str]] = {}
-    for kind in (object_keys.PACKS, object_keys.JOURNAL):
-        prefix = object_keys.prefix(kind, stores.name)
+    for kind in (set_keys.PACKS, set_keys.JOURNAL):
+        prefix = set_keys.prefix(kind, stores.name)
         found |= await absent_objects(stores.stores, prefix, [(key,) for key in keys if key.startswith(prefix)])
     return found
 

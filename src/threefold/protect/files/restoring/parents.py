@@ -17,8 +17,8 @@ from threefold.protect.files.restoring.target_disk import Folders, opened_parent
 from threefold.protect.files.sources import xattrs
 from threefold.protect.files.sources.file_source import FileSource, Stat
 from threefold.protect.files.sources.folder_source import FolderSource, with_names
-from threefold.storage.files.attributes import ACLS
-from threefold.storage.files.version import Flag, Kind, Version, shown
+from threefold.storage.files.extended_attributes import ACLS
+from threefold.storage.files.file_version import Flag, Kind, Version, shown
 
 
 def read_parents(source: FileSource) -> tuple[Version, ...]:

@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple
 
 from threefold.kernel.output.words import plural
 from threefold.storage.files.choice import Why
-from threefold.storage.files.objects import Unstored
-from threefold.storage.files.version import shown, time_of
+from threefold.storage.files.file_version import shown, time_of
+from threefold.storage.files.set_objects import Unstored
 
 MAX_LISTED: Final = 100
 FULL_HINT: Final = "free disk space and run the same command again: it continues where it stopped"

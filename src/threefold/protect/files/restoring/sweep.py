@@ -29,7 +29,7 @@ from threefold.protect.files.restoring.target_disk import (
 )
 from threefold.protect.files.sources.holes import copy_content
 from threefold.protect.files.sources.mounts import is_mount_point
-from threefold.storage.files.version import Kind, Version, sort_key
+from threefold.storage.files.file_version import Kind, Version, sort_key
 
 ENTRIES_AT_ONCE: Final = 400  # comparing them blocks the event loop
 _KINDS: Final = {stat.S_IFREG: Kind.FILE, stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}

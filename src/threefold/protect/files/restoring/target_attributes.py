@@ -22,10 +22,10 @@ from threefold.protect.files.restoring.restore_result import MAX_LISTED, Renumbe
 from threefold.protect.files.restoring.target_disk import NOT_ALLOWED
 from threefold.protect.files.sources import xattrs
 from threefold.protect.files.sources.mounts import is_volume, is_volume_path
-from threefold.storage.files import attributes
-from threefold.storage.files.attributes import AclAccount
+from threefold.storage.files import extended_attributes as attributes
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.version import Flag, Kind, Version, shown
+from threefold.storage.files.extended_attributes import AclAccount
+from threefold.storage.files.file_version import Flag, Kind, Version, shown
 
 _OMITTED: Final = attributes.pack({attributes.LEFT_OUT: b"its ACLs and attributes"})
 

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from threefold.protect.files.restoring.target_attributes import TargetAttributes
 from threefold.protect.files.sources.holes import BLOCK_BYTES
-from threefold.storage.files.objects import ChunkPlace
+from threefold.storage.files.set_objects import ChunkPlace
 from threefold.storage.vault.pack import adjacent_chunks
 
 _ROWS_AT_ONCE: Final = 4096  # also limits a read of tiny or equal files

@@ -26,7 +26,7 @@ from psycopg.rows import tuple_row
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.words import first_line, plural
 from threefold.protect.applications.database_pattern import in_set
-from threefold.storage.files.version import shown
+from threefold.storage.files.file_version import shown
 
 Connection = psycopg.AsyncConnection[Any]
 

@@ -27,7 +27,7 @@ from obstore.exceptions import BaseError, InvalidPathError
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.protect.files.sources.file_source import Opened, Stat, excluding
 from threefold.protect.files.sources.path_changes import ancestors
-from threefold.storage.files.version import Kind, below, microseconds, shown, sort_key
+from threefold.storage.files.file_version import Kind, below, microseconds, shown, sort_key
 from threefold.storage.files.version_table import Scratch
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import provider_client

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Final, NamedTuple, Protocol
 
-from threefold.storage.files.version import Kind
+from threefold.storage.files.file_version import Kind
 
 # The two folders that an unfinished restore has in a set's root (later/record.py). They belong to no set.
 LATER_RECORD: Final = b".threefold-restore"

@@ -31,8 +31,8 @@ from threefold.protect.files.sources.holes import chunks_of
 from threefold.protect.files.sources.mounts import is_volume, mounts_of, remote_file_system
 from threefold.protect.files.sources.path_changes import HAS_KEY, MAX_NAMED, SPECIAL, WITHHELD
 from threefold.protect.files.sources.plain_files import Found, Listed, PlainFiles, with_status
-from threefold.storage.files import attributes
-from threefold.storage.files.version import Flag, Kind
+from threefold.storage.files import extended_attributes
+from threefold.storage.files.file_version import Flag, Kind
 from threefold.storage.vault.chunker import CHUNK_BYTES
 
 _MAX_LINKS: Final = 10_000  # outward links that are remembered
@@ -545,15 +545,18 @@ def _stat(found: os.stat_result) -> Stat | None:
 
 def _hash(items: Mapping[bytes, bytes]) -> int:
     """Return the checksum of a folder's extended attributes, by which its `Stat` shows their change."""
-    return zlib.crc32(attributes.pack(items))
+    return zlib.crc32(extended_attributes.pack(items))
 
 
 def with_names(found: Stat, content: Iterator[bytes], items: Mapping[bytes, bytes]) -> Opened:
     """Build an `Opened` with the names of the owner and the group, and of the accounts in the ACLs of ``items``."""
     if not items:
         return Opened(found, content, *_names(found.uid, found.gid))
-    names = {each.key: _names(each.number, each.number)[each.kind == "group"] for each in attributes.accounts_in(items)}
-    return Opened(found, content, *_names(found.uid, found.gid), attributes.pack({**items, **names}))
+    names = {
+        each.key: _names(each.number, each.number)[each.kind == "group"]
+        for each in extended_attributes.accounts_in(items)
+    }
+    return Opened(found, content, *_names(found.uid, found.gid), extended_attributes.pack({**items, **names}))
 
 
 @lru_cache(1024)

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from functools import cached_property
 from typing import Final
 
-from threefold.storage.files.version import Version
+from threefold.storage.files.file_version import Version
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 
 BLOCK_BYTES: Final = 4096

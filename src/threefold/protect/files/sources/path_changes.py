@@ -9,8 +9,8 @@ from collections.abc import Container, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from threefold.protect.files.sources.file_source import Stat
-from threefold.storage.files.objects import Unstored
-from threefold.storage.files.version import shown
+from threefold.storage.files.file_version import shown
+from threefold.storage.files.set_objects import Unstored
 
 # Commits wait for this much at a time. What is above it goes to the backlog.
 WAIT_FILE_BYTES: Final = 64_000_000

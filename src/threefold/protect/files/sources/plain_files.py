@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count
-from threefold.storage.files.version import STAT, Flag, Kind
+from threefold.storage.files.file_version import STAT, Flag, Kind
 
 T = TypeVar("T")
 MIN_FILES: Final = 30_000  # a scan starts the processes after this many

@@ -6,7 +6,7 @@ import errno
 import os
 from typing import Final
 
-from threefold.storage.files import attributes
+from threefold.storage.files import extended_attributes
 
 _ABSENT: Final = {errno.ENODATA, errno.EOPNOTSUPP, errno.ENOSYS}
 _REFUSED: Final = {errno.EACCES, errno.EINVAL, errno.EPERM}  # network and FUSE file systems give each of these
@@ -22,11 +22,11 @@ def names_of(entry: int | bytes) -> list[bytes]:
         names = os.listxattr(entry, follow_symlinks=isinstance(entry, int)) if SUPPORTED else None
     except OSError as error:
         if error.errno == errno.E2BIG:  # the kernel lists at most 64 kB of names
-            return list(attributes.ACLS)
+            return list(extended_attributes.ACLS)
         if error.errno not in _ABSENT | _REFUSED:
             raise
         return []
-    return sorted(filter(attributes.is_stored, map(os.fsencode, names))) if names else []
+    return sorted(filter(extended_attributes.is_stored, map(os.fsencode, names))) if names else []
 
 
 def read(entry: int | bytes) -> dict[bytes, bytes]:
@@ -34,21 +34,21 @@ def read(entry: int | bytes) -> dict[bytes, bytes]:
 
     Those that are unreadable or too large are listed under `LEFT_OUT`. Raises OSError.
     """
-    items, left_out, room = {}, [], attributes.MAX_BYTES
+    items, left_out, room = {}, [], extended_attributes.MAX_BYTES
     for name in names_of(entry):
         try:
             value = os.getxattr(entry, name, follow_symlinks=isinstance(entry, int))
         except OSError as error:
             if error.errno in _ABSENT:
                 continue
-            if name in attributes.ACLS or error.errno not in _REFUSED | {errno.E2BIG}:
+            if name in extended_attributes.ACLS or error.errno not in _REFUSED | {errno.E2BIG}:
                 raise
             left_out.append(name)
             continue
-        if name in attributes.ACLS:
+        if name in extended_attributes.ACLS:
             items[name] = value
         elif len(value) <= room:
             items[name], room = value, room - len(value)
         else:
             left_out.append(name)
-    return items | {attributes.LEFT_OUT: b"\0".join(left_out)} if left_out else items
+    return items | {extended_attributes.LEFT_OUT: b"\0".join(left_out)} if left_out else items

@@ -47,8 +47,8 @@ from threefold.protect.files.sources.path_changes import is_within
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.storage.files.choice import NO_LIMIT
-from threefold.storage.files.objects import Volume
-from threefold.storage.files.version import Kind
+from threefold.storage.files.file_version import Kind
+from threefold.storage.files.set_objects import Volume
 
 Walk = Callable[[bytes], Iterator[tuple[bytes, Stat | OSError]]]
 _SAMPLE: Final = 1000  # of the stored files, to find out whether most are missing

@@ -16,9 +16,9 @@ from threefold.protect.files.sources.file_source import FileSource, Opened, Stat
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.path_changes import PathChange, Stamp, ancestors, is_within
 from threefold.protect.files.storing.stored import StoredFiles
-from threefold.storage.files import attributes
-from threefold.storage.files.packing import Packer
-from threefold.storage.files.version import Flag, Kind, Version
+from threefold.storage.files import extended_attributes
+from threefold.storage.files.file_version import Flag, Kind, Version
+from threefold.storage.files.pack_writer import Packer
 from threefold.storage.vault.chunker import Chunker, ChunkNamer
 from threefold.storage.vault.pack import compress
 
@@ -244,7 +244,9 @@ class Batch:
         if previous and not flags & Flag.OWNERS_BY_NAME:  # a volume stays one while its container is stopped
             flags |= previous.flags & Flag.OWNERS_BY_NUMBER
         if packed and stat.kind is Kind.FILE and not self.reading.stored.takes_attributes:
-            mode = attributes.mode_without_acl(mode, attributes.unpack(packed).get(attributes.ACCESS_ACL, b""))
+            mode = extended_attributes.mode_without_acl(
+                mode, extended_attributes.unpack(packed).get(extended_attributes.ACCESS_ACL, b"")
+            )
             flags = flags & ~Flag.ATTRIBUTES_READ | Flag.ATTRIBUTES_OMITTED
             packed = b""
         version = Version(path, opened.user, opened.group, data, *stat)

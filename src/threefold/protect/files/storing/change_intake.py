@@ -26,7 +26,7 @@ from threefold.protect.files.sources.path_changes import (
 from threefold.protect.files.sources.plain_files import Found
 from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.stored import StoredFiles
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.version_table import Scratch
 
 _ADDED_AT_ONCE: Final = 50

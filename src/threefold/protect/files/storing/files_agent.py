@@ -36,11 +36,11 @@ from threefold.protect.reports.files_beacon import (
     find_agent,
     write_agent,
 )
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.line.sharing import the_line
 from threefold.storage.quorum.membership import StoreReplacedError
-from threefold.storage.stores.copies import are_arriving, awaited_bytes
+from threefold.storage.stores.copy_order import are_arriving, awaited_bytes
 from threefold.storage.terms import SPARSE_BEACON_S
 
 _RECONNECT_S: Final = (0.1, 1.0)
@@ -238,7 +238,7 @@ class Agent:
             link.primary = old
             return
         await self._stop_keepers()
-        runs = {each.name: await each.stores.newest(object_keys.RUNS) for each in self._sets}
+        runs = {each.name: await each.stores.newest(set_keys.RUNS) for each in self._sets}
         self._primary = new
         self._keeping = [asyncio.create_task(self._keep(each, new, runs[each.name])) for each in self._sets]
 
@@ -246,7 +246,7 @@ class Agent:
         """Decide whether each set has a keeper, and that keeper's run is still the newest one in the stores."""
         for each in self._sets:
             keeper = self._keepers.get(each.name)
-            if keeper is None or keeper.run_number != await each.stores.newest(object_keys.RUNS):
+            if keeper is None or keeper.run_number != await each.stores.newest(set_keys.RUNS):
                 return False
         return True
 
@@ -414,7 +414,7 @@ class Agent:
         async with asyncio.timeout(_RUNS_TIMEOUT_S):
             for each in self._sets:
                 run = self._runs.get(each.name, 0)
-                if run and await each.stores.newest(object_keys.RUNS, run) > run:
+                if run and await each.stores.newest(set_keys.RUNS, run) > run:
                     return True
         return False
 
@@ -445,8 +445,8 @@ async def _require_no_other_run(stores: SetStores, found_run: int) -> None:
 
     That may be the agent of a site that has replaced this one. Only a new connection checks which one is production.
     """
-    known = max(found_run, stores.claimed.get(object_keys.RUNS, 0))
-    if await stores.newest(object_keys.RUNS, known) > known:
+    known = max(found_run, stores.claimed.get(set_keys.RUNS, 0))
+    if await stores.newest(set_keys.RUNS, known) > known:
         raise Fenced(f"another process has taken over the journal of {stores.name}")
 
 

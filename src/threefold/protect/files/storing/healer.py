@@ -21,8 +21,8 @@ from threefold.protect.reports.lost_data import FILES, Damage, read_integrity, r
 from threefold.protect.reports.lost_data_signal import keep_healed
 from threefold.storage.files.catalogue import LostListError, open_catalogue
 from threefold.storage.files.compaction import compact
+from threefold.storage.files.file_version import Version
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Version
 from threefold.storage.vault.pack import compress
 from threefold.storage.vault.uploads import Uploads
 

@@ -38,9 +38,9 @@ from threefold.protect.files.storing.reviews import look_for_containers, may_sto
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
-from threefold.storage.files.objects import NEVER_SCANNED
-from threefold.storage.files.version import microseconds
-from threefold.storage.stores.copies import quorum_rate
+from threefold.storage.files.file_version import microseconds
+from threefold.storage.files.set_objects import NEVER_SCANNED
+from threefold.storage.stores.copy_order import quorum_rate
 from threefold.storage.vault.uploads import Uploads
 
 _TICK_S: Final = 0.1

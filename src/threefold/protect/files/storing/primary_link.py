@@ -30,8 +30,8 @@ from threefold.protect.production.life import leads_for
 from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.production.recovery_marks import recoveries_in
 from threefold.protect.reports import leader_beacon
+from threefold.storage.files.file_version import microseconds
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import microseconds
 
 # The primary ends the connection of a lost host after this time, which frees the name.
 _SENDER_TIMEOUT: Final = "-c wal_sender_timeout=20s"

@@ -31,15 +31,15 @@ from threefold.protect.files.sources.path_changes import PathChange
 from threefold.protect.files.storing.batch import Batch, PathRead, ReadContext, time_of_change
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
-from threefold.storage.files import object_keys
+from threefold.storage.files import set_keys
 from threefold.storage.files.catalogue import Catalogue, LostListError
 from threefold.storage.files.choice import Lineage, Moment, new_branch
 from threefold.storage.files.compaction import compact
+from threefold.storage.files.file_version import Kind, Version, decode, encode
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.objects import NEVER_SCANNED, Completeness, JournalEntry, Unstored
-from threefold.storage.files.packing import Packer
-from threefold.storage.files.version import Kind, Version, decode, encode
-from threefold.storage.quorum.parts import line_of, timeline_of
+from threefold.storage.files.pack_writer import Packer
+from threefold.storage.files.set_objects import NEVER_SCANNED, Completeness, JournalEntry, Unstored
+from threefold.storage.quorum.log_parts import line_of, timeline_of
 from threefold.storage.vault.uploads import Uploads
 
 # A manifest has all versions, so a larger set writes one less often. The upper limit bounds what a recovery reads.
@@ -368,7 +368,7 @@ async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
     stores = catalogue.stores
     branch = catalogue.summary.branches[line]
     known = catalogue.manifest_number
-    if branch.first_run == run and branch.parent and await stores.newest(object_keys.CLAIMS, known) != known:
+    if branch.first_run == run and branch.parent and await stores.newest(set_keys.CLAIMS, known) != known:
         await compact(stores.another())
         raise Unavailable(f"a new history of {stores.name} began during a compaction; its files are compared again")
 

@@ -20,9 +20,9 @@ from threefold.protect.files.storing.change_intake import ChangeBacklog
 from threefold.protect.files.storing.recorder import JournalRecorder
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
-from threefold.storage.files.objects import Unstored
-from threefold.storage.files.version import shown, time_of
-from threefold.storage.stores.copies import are_arriving
+from threefold.storage.files.file_version import shown, time_of
+from threefold.storage.files.set_objects import Unstored
+from threefold.storage.stores.copy_order import are_arriving
 
 _STALLED_S: Final = 10.0
 

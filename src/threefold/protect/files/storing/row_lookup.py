@@ -26,7 +26,7 @@ from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus
-from threefold.storage.files.version import Kind, Version
+from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.version_table import Scratch
 
 T = TypeVar("T")

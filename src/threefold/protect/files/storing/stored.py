@@ -9,9 +9,9 @@ from operator import itemgetter
 
 from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.plain_files import Found, PlainFiles
-from threefold.storage.files import version as versions
+from threefold.storage.files import file_version as versions
 from threefold.storage.files.choice import Lineage, is_visible
-from threefold.storage.files.version import STAT, Flag, Kind, Version, sort_key
+from threefold.storage.files.file_version import STAT, Flag, Kind, Version, sort_key
 from threefold.storage.files.version_table import VersionPage, VersionTable
 
 _END = b"\xff" * 301  # above every sort key

@@ -27,8 +27,8 @@ from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.path_changes import Noticed, Stamp, is_within
 from threefold.protect.files.watching.event_watch import Happened, Usage, Watch
 from threefold.storage.files.choice import Forks, RecoveryRecord
+from threefold.storage.files.file_version import microseconds
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import microseconds
 
 OPEN_S: Final = 10.0  # a file that stays open, or a large busy one, is stored this often
 _STAYS_OPEN_S: Final = 600.0  # a file counts as open this long after its last write, in case its close was missed

@@ -30,7 +30,7 @@ from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.settings.components import Components, check_membership, conninfo_of, journal_of, site_of, store_configs
 from threefold.settings.file_paths import path_at
 from threefold.settings.no_credentials import key_variables
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.address import StoreConfig, shares_objects

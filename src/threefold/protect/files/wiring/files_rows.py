@@ -10,7 +10,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.protect.applications.database_pattern import includes, is_pattern
 from threefold.protect.applications.left_out import DATABASE, LEFT_OUT, Coverage
 from threefold.protect.files.rows.row_findings import RowSource
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
 
 

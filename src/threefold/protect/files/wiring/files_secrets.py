@@ -17,7 +17,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.protect.files.sources.file_source import excluding
 from threefold.settings.no_credentials import lacks_credentials
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.environment import GOOGLE_KEY_FILES
 

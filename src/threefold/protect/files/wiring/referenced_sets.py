@@ -13,10 +13,10 @@ from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.wiring.files_rows import other_databases
 from threefold.settings.components import Components, active_site_reader
 from threefold.settings.file_paths import files_folder, path_at
-from threefold.settings.sections.files import FileSet
+from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
+from threefold.storage.files.file_version import Kind, Version, shown
 from threefold.storage.files.set_stores import SetStores, stored_sets
-from threefold.storage.files.version import Kind, Version, shown
 from threefold.storage.stores.store import ObjectStore
 
 

@@ -24,8 +24,8 @@ from threefold.recover.attack.unhide.version_rules import contents, from_moment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
 from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.bucket_versions import BucketVersions, RequestFailed
 from threefold.storage.stores.object_version import History, ObjectVersion
-from threefold.storage.stores.versions import BucketVersions, RequestFailed
 from threefold.storage.verification import verify_object
 
 _MAX_BYTES: Final = 2**20

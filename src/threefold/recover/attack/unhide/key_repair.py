@@ -14,8 +14,8 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.recover.attack.unhide.authenticity import verify
 from threefold.recover.attack.unhide.version_rules import Authentic, contents
+from threefold.storage.stores.bucket_versions import BucketVersions, RequestFailed
 from threefold.storage.stores.object_version import History, ObjectVersion
-from threefold.storage.stores.versions import BucketVersions, RequestFailed
 from threefold.storage.vault import manifest
 
 _MAX_CONCURRENT_KEYS: Final = 6

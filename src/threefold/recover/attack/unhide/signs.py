@@ -20,8 +20,8 @@ from threefold.kernel.majority import QUORUM
 from threefold.recover.attack.unhide.version_rules import contents, is_untouched
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.bucket_versions import BucketVersions
 from threefold.storage.stores.object_version import History
-from threefold.storage.stores.versions import BucketVersions
 from threefold.storage.vault import manifest
 
 LAST_RUN: Final = "probe/unhidden"  # written by each complete `threefold store unhide`; earlier changes are settled

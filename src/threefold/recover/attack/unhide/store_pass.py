@@ -30,13 +30,13 @@ from threefold.recover.attack.unhide.authenticity import LogIdentity, format_in,
 from threefold.recover.attack.unhide.key_repair import KeyRepair, StoreOutcome
 from threefold.recover.attack.unhide.signs import LAST_RUN
 from threefold.recover.attack.unhide.version_rules import Authentic, contents, is_untouched, was_deleted
-from threefold.storage.files import object_keys as file_keys
+from threefold.storage.files import set_keys as file_keys
 from threefold.storage.kinds import LASTING_BEACONS, Care, prefixes_with
 from threefold.storage.quorum import intake, object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, ObjectKind, claimed_log
 from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions, RequestFailed
 from threefold.storage.stores.object_version import History, ObjectVersion
-from threefold.storage.stores.versions import BucketVersions, NoVersions, RequestFailed
 from threefold.storage.vault import delete_intents, manifest, pack
 
 _VERSIONING_TEST: Final = "probe/versioning"

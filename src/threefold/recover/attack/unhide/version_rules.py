@@ -22,9 +22,9 @@ from typing import Final, NamedTuple
 
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.objects import Header
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
-from threefold.storage.quorum.parts import part_of
 from threefold.storage.stores.object_version import History, ObjectVersion
 
 MAX_UNUSED_EPOCHS: Final = 100  # a reader passes so many claims without a log in a moment

@@ -1,4 +1,4 @@
-"""Opens the socket of a connection to a store's server when policy.py allows it, and records what happens.
+"""Opens the socket of a connection to a store's server when connection_policy.py allows it, and records what happens.
 
 The addresses of a host are tried side by side, the last good one first. While the name server is slow or away, that one
 is tried without its answer. An address only says where to connect: the client then checks the host key, or the
@@ -9,8 +9,8 @@ The files are in /dev/shm. All users can write there, also in the sandbox of the
 matter. A reboot empties it, as it resets the monotonic clock. A name includes the network namespace, because another
 namespace has other servers and another source address. The files hold no secret, and all users can read them.
 
-A process trusts the files of its own user and of root. policy.py says what it takes from the others. An invalid file
-is ignored, and a history that cannot be written stays in the process's memory.
+A process trusts the files of its own user and of root. connection_policy.py says what it takes from the others. An
+invalid file is ignored, and a history that cannot be written stays in the process's memory.
 """
 
 from __future__ import annotations
@@ -37,9 +37,9 @@ from threefold.kernel.disk.file_lock import opened, try_lock
 from threefold.kernel.network.racing import HEAD_START_S, FirewallRefusal, connect_to_first, first_success
 from threefold.kernel.network.resolver import addresses_of, is_name, numeric
 from threefold.kernel.output.notes import Waiting
-from threefold.storage.stores.connecting import policy
+from threefold.storage.stores.connecting import connection_policy
 from threefold.storage.stores.connecting.caller import CALLER
-from threefold.storage.stores.connecting.policy import (
+from threefold.storage.stores.connecting.connection_policy import (
     AttemptOutcome,
     CallerRole,
     ConnectionAttempt,
@@ -47,8 +47,8 @@ from threefold.storage.stores.connecting.policy import (
     ServerHistory,
     Streak,
 )
-from threefold.storage.stores.connections import CONNECTIONS
-from threefold.storage.stores.transfer import Peer
+from threefold.storage.stores.connection_observer import CONNECTIONS
+from threefold.storage.stores.time_limits import Peer
 
 FOLDER_VARIABLE: Final = "THREEFOLD_ATTEMPTS_DIR"
 _MAX_BYTES: Final = 32 << 10
@@ -84,8 +84,10 @@ class AttemptLedger:
         with suppress(OSError):
             names = os.listdir(self._folder) if with_others else []  # noqa: PTH208 (it may have many files)
             others = [name for name in names if name.startswith(self._prefix) and name not in trusted]
-            histories += [policy.untrusted(self._read_file(name), self._clock.monotonic()) for name in others]
-        return policy.merged(histories)
+            histories += [
+                connection_policy.untrusted(self._read_file(name), self._clock.monotonic()) for name in others
+            ]
+        return connection_policy.merged(histories)
 
     def update(self, change: Callable[[ServerHistory], ServerHistory]) -> None:
         """Replace this user's history by what ``change`` makes of it. Other processes wait meanwhile."""
@@ -101,7 +103,7 @@ class AttemptLedger:
 
     def _read_own(self) -> ServerHistory:
         """Return this user's history, with what this process could not write."""
-        return policy.merged([_unsaved.get(self._own, ServerHistory()), self._read_file(self._own.name)])
+        return connection_policy.merged([_unsaved.get(self._own, ServerHistory()), self._read_file(self._own.name)])
 
     def _read_file(self, name: str) -> ServerHistory:
         """Read a history. It is empty unless the file is valid, and belongs to the user that its name ends with."""
@@ -187,7 +189,7 @@ class Dialer:
         A pool opens many connections, so only a change is recorded.
         """
         known = self._ledger.read(with_others=False)
-        if hold := policy.hold(known, CallerRole.POOL, "", self._clock.monotonic(), has_tried=True):
+        if hold := connection_policy.hold(known, CallerRole.POOL, "", self._clock.monotonic(), has_tried=True):
             self.paused_until = hold.until
             raise FirewallRefusal
         self.paused_until = -inf
@@ -226,19 +228,21 @@ class Dialer:
                 if not port.is_banned:
                     raise
                 if self._clock.monotonic() >= give_up_at:
-                    raise AttemptHeld(ConnectionHold(port.at + policy.WINDOW_S, port.outcome, is_limit=True)) from None
+                    raise AttemptHeld(
+                        ConnectionHold(port.at + connection_policy.WINDOW_S, port.outcome, is_limit=True)
+                    ) from None
 
     def record_login(self, login: str, outcome: AttemptOutcome, address: str) -> None:
         """Record how a login has ended. ``address`` is where the server has shown its key, or empty if it has not."""
         now = self._clock.monotonic
-        self._ledger.update(lambda own: policy.with_login(own, self._ledger.read(), login, outcome, now()))
+        self._ledger.update(lambda own: connection_policy.with_login(own, self._ledger.read(), login, outcome, now()))
         self._remember(address)
 
     async def await_room(self, role: CallerRole) -> None:
         """Wait until a process could connect in this role, for two windows at most, without taking that turn."""
         with suppress(AttemptHeld):
             decide = partial(self._decide, role, "", has_tried=False)
-            await self._await_turn(decide, self._clock.monotonic() + 2 * policy.WINDOW_S)
+            await self._await_turn(decide, self._clock.monotonic() + 2 * connection_policy.WINDOW_S)
 
     async def _await_turn(
         self, ask: Callable[[], ConnectionAttempt | ConnectionHold], give_up_at: float
@@ -266,8 +270,8 @@ class Dialer:
         held_since = trusted.port.at if trusted.port.is_failing else self._held_since or now
         known = self._ledger.read()
         if role is CallerRole.URGENT or now - held_since >= _OTHER_USERS_S:
-            known = policy.with_successes(trusted, known)
-        hold = policy.hold(known, role, login, now, has_tried=has_tried)
+            known = connection_policy.with_successes(trusted, known)
+        hold = connection_policy.hold(known, role, login, now, has_tried=has_tried)
         if role is not CallerRole.SPARE:
             self._held_since = (self._held_since or now) if hold else None
         return hold or ConnectionAttempt(self._clock.monotonic(), AttemptOutcome.PENDING, login)
@@ -281,7 +285,7 @@ class Dialer:
             nonlocal turn
             self._held_since = held_since
             turn = self._decide(role, login, has_tried=has_tried)
-            return policy.with_attempt(own, turn, turn.at) if isinstance(turn, ConnectionAttempt) else own
+            return connection_policy.with_attempt(own, turn, turn.at) if isinstance(turn, ConnectionAttempt) else own
 
         turn = self._decide(role, login, has_tried=has_tried)
         if isinstance(turn, ConnectionAttempt):  # a process that has to wait needs no lock
@@ -299,7 +303,7 @@ class Dialer:
     ) -> socket.socket:
         """Make the attempt, and record its outcome. Raises OSError."""
         known = self._ledger.read()
-        is_probe = policy.is_probe(known.port, role, has_tried=has_tried)
+        is_probe = connection_policy.is_probe(known.port, role, has_tried=has_tried)
         sent_at = inf
         loop = asyncio.get_running_loop()
         timers: list[asyncio.TimerHandle] = []
@@ -307,7 +311,7 @@ class Dialer:
         def on_sent() -> None:
             nonlocal sent_at
             sent_at = self._clock.monotonic()
-            may_be_dropped = policy.may_be_dropped(known, sent_at)
+            may_be_dropped = connection_policy.may_be_dropped(known, sent_at)
             if may_be_dropped or is_probe:  # repeated packets prolong a ban, so no other wait extends this limit
                 limit.reschedule(loop.time() + (_PROBE_S if is_probe else seconds) + 2 * CONNECTIONS.delay_s())
             if not may_be_dropped:
@@ -373,8 +377,8 @@ class Dialer:
             now = self._clock.monotonic()
             if attempt:
                 ended = replace(attempt, at=now, outcome=outcome) if outcome else None
-                own = policy.with_attempt(own, ended, now, instead_of=attempt)
-            return policy.with_connection(own, known, outcome, now) if outcome else own
+                own = connection_policy.with_attempt(own, ended, now, instead_of=attempt)
+            return connection_policy.with_connection(own, known, outcome, now) if outcome else own
 
         self._ledger.update(change)
 

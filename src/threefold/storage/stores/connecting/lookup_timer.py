@@ -1,7 +1,7 @@
 """Keeps a slow name server from failing the requests of obstore, which looks a host up for each connection.
 
 obstore takes no address from its caller. So a process that uses it measures a lookup of its own now and then, and adds
-that time to its time limits (connections.py).
+that time to its time limits (connection_observer.py).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from math import inf
 from typing import Final
 
 from threefold.kernel.network.resolver import addresses_of, is_name
-from threefold.storage.stores.connections import CONNECTIONS
+from threefold.storage.stores.connection_observer import CONNECTIONS
 
 _MEASURE_INTERVAL_S: Final = 60.0
 

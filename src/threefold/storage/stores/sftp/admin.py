@@ -14,18 +14,18 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import IDLE_S, SshConnection, acquire_link
-from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require, require_extensions
-from threefold.storage.stores.sftp.folder import (
+from threefold.storage.stores.sftp.remote_folder import (
     RemoteFolder,
     is_part_of_key,
     read_entries,
     require_synced,
     sync_requests,
 )
-from threefold.storage.stores.sftp.login import SshLogin, experience_of, login_of
-from threefold.storage.stores.sftp.session import Exchange
+from threefold.storage.stores.sftp.sftp_address import sftp_address
+from threefold.storage.stores.sftp.sftp_failures import INVALID, SftpFailure, require, require_extensions
+from threefold.storage.stores.sftp.sftp_session import Exchange
+from threefold.storage.stores.sftp.ssh_connection import IDLE_S, SshConnection, acquire_link
+from threefold.storage.stores.sftp.ssh_login import SshLogin, experience_of, login_of
 
 _MARKER_TEXT: Final = b"This file shows Threefold that the store's disk is mounted. Do not delete it.\n"
 

@@ -16,18 +16,18 @@ from typing import Any, Final, NamedTuple
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.bucket_versions import NoVersions
 from threefold.storage.stores.keeping import Keeping
 from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.sftp import packets
-from threefold.storage.stores.sftp.address import sftp_address
-from threefold.storage.stores.sftp.connection import SshLink, acquire_link
-from threefold.storage.stores.sftp.failures import INVALID, SftpFailure, require
-from threefold.storage.stores.sftp.folder import RemoteFolder, is_part_of_key
-from threefold.storage.stores.sftp.login import login_of
+from threefold.storage.stores.sftp.object_reader import read_range
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Status
-from threefold.storage.stores.sftp.reading import read_range
-from threefold.storage.stores.sftp.session import Exchange
-from threefold.storage.stores.versions import NoVersions
+from threefold.storage.stores.sftp.remote_folder import RemoteFolder, is_part_of_key
+from threefold.storage.stores.sftp.sftp_address import sftp_address
+from threefold.storage.stores.sftp.sftp_failures import INVALID, SftpFailure, require
+from threefold.storage.stores.sftp.sftp_session import Exchange
+from threefold.storage.stores.sftp.ssh_connection import SshLink, acquire_link
+from threefold.storage.stores.sftp.ssh_login import login_of
 
 _INSTALL_HINT: Final = "install threefold-sftp on its server (docs/howto/survive-an-attack.md)"
 _FLOOD_HINT: Final = "if an attacker has added them, give an earlier time with --as-of"
