@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from tests.protect.files.test_row_lookup import looking, status_after
+from tests.protect.files.storing.test_row_lookup import looking, status_after
 from tests.support.applications.odoo_tables import add_module, create_database
 from tests.support.postgres.cluster import PASSWORD, cluster
 from threefold.cli.init.options import InitOptions

@@ -9,7 +9,7 @@ import sys
 import psutil
 import pytest
 
-from tests.protect.files.test_restore import LARGE, TREE, _restore, _stored
+from tests.protect.files.restoring.test_restore import LARGE, TREE, _restore, _stored
 from tests.support.postgres.cluster import small_disk
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, found_in
 from tests.support.waiting import until
