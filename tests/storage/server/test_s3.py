@@ -14,12 +14,12 @@ from hypothesis import strategies as st
 
 from threefold.kernel.protocols.sigv4 import signing_key
 from threefold.storage.server import s3
-from threefold.storage.server.aws_chunked import ChunkSigner
 from threefold.storage.server.object_index import BucketIndex
 from threefold.storage.server.object_metadata import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
 from threefold.storage.server.payload import Payload
 from threefold.storage.server.s3 import S3Error
 from threefold.storage.server.s3_api import FREE_FAILURES, HOLD_MAX_S, Throttle
+from threefold.storage.server.signature_check import ChunkSigner
 
 PLACE = JournalPosition(1, 2, 3, 4, 5, 6, 7)
 NOW = datetime(2026, 11, 22, tzinfo=UTC)

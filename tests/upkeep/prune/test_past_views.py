@@ -32,8 +32,8 @@ from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores import object_version
 from threefold.storage.stores.store import CreateResult, ObjectStore
 from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.delete_intents import withdraw
 from threefold.storage.vault.manifest import snapshot_key
-from threefold.storage.vault.snapshot_risk import withdraw
 from threefold.upkeep.prune.prune import Prune
 from threefold.upkeep.prune.sparse import Thresholds
 

@@ -55,11 +55,11 @@ from threefold.protect.snapshot.tar import TarReader
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
+from threefold.storage.vault.delete_intents import NeededLog
 from threefold.storage.vault.manifest import Manifest, Summary, Tablespace, new_snapshot_id
 from threefold.storage.vault.pack import ChunkLocation
 from threefold.storage.vault.revisions import original
 from threefold.storage.vault.server_record import ServerRecord
-from threefold.storage.vault.snapshot_risk import NeededLog
 from threefold.storage.vault.uploads import Uploads
 
 # Reused packs are checked at the start and after step 4. Safety rests on the second check. A longer snapshot also

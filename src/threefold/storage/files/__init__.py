@@ -14,7 +14,7 @@ pack_writer.py puts their content into packs.
 **Restoring a file.** catalogue.py loads the newest manifest and, with journal_reader.py, the entries after it, into a
 temporary database (version_table.py, or version_table.py for the agent). choice.py decides which version of each path
 belongs to a recovery's target, and explains why that keeps the promise. choice.py encodes such a target.
-chunk_opener.py verifies the content, and protect/files/restoring/files_restore.py writes it.
+set_stores.py verifies the content, and protect/files/restoring/files_restore.py writes it.
 
 **Upkeep.** compaction.py writes a new manifest, and decides what prune may delete.
 """

@@ -1,4 +1,4 @@
-"""One set's objects on the stores: reads that count copies, creates on two stores, claims, and chunks.
+"""One set's objects on the stores: reads that count copies, creates on two stores, claims, and verified chunks.
 
 An object is absent only if two stores say so and none shows a copy (invariant 7). Listings are hints (invariant 2). A
 store that has lost its data lacks the log's ``format`` object until it is filled again, and its "absent" does not
@@ -22,7 +22,6 @@ from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import set_keys, set_objects
-from threefold.storage.files.chunk_opener import ChunkOpener
 from threefold.storage.files.set_objects import ChunkPlace
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.confirm import KeyTaken, Stored
@@ -41,7 +40,11 @@ from threefold.storage.stores.store import (
     list_keys,
 )
 from threefold.storage.stores.strays import is_stray
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.pack import PackOpener
 from threefold.storage.vault.uploads import ThirdCopies, Uploads
+
+Content = Callable[[ChunkPlace, bytes], bytes]  # returns the chunk with a place and a name; raises Damaged
 
 T = TypeVar("T")
 
@@ -56,6 +59,26 @@ _PRESENCE_GRACE_S: Final = 0.05  # cancelling a request costs its connection
 _STAGGER_S: Final = 2.0
 _THIRD_COPY_S: Final = 10.0  # a third copy is given up when its store has failed for this long
 _HINT: Final = "two of the three stores are needed: see `threefold status`"
+
+
+class ChunkOpener:
+    """Opens chunks with the keys of a keyring. Thread-safe."""
+
+    def __init__(self, keyring: Keyring) -> None:
+        self._opener = PackOpener(keyring)
+        self._namer = ChunkNamer(keyring)
+
+    def open(self, name: bytes, place: ChunkPlace, stored: bytes | memoryview) -> bytes:
+        """Decrypt and decompress a chunk, and check it against its name. Raises Damaged."""
+        plain = self._opener.chunk(name, place.location, stored)
+        if not self._namer.is_named(plain, name):
+            raise Damaged(f"the content of a chunk in {place.key} does not match its name")
+        return plain
+
+    def content_of(self, data: bytes | memoryview, offset: int) -> Content:
+        """Return a function that opens the chunks in ``data``, which is the part of a pack from ``offset`` on."""
+        view = memoryview(data)
+        return lambda place, name: self.open(name, place, view[place.offset - offset :][: place.stored])
 
 
 @dataclass(slots=True)

@@ -8,8 +8,8 @@ durable_io.py has the durable file operations, and journal_file.py helps to noti
 
 A request arrives in http.py, as a `Request` of http.py, and s3_api.py handles it. signature_check.py verifies its
 signature with the keys of access_key_file.py, and s3_api.py delays the answer if that fails. payload.py verifies the
-body, with aws_chunked.py and payload.py, and payload.py writes a large body to its file. s3.py parses and formats S3's
-names, errors and XML. multipart.py and multipart.py handle uploads in parts. The creates that commits wait for can
+body, with signature_check.py and payload.py, and payload.py writes a large body to its file. s3.py parses and formats
+S3's names, errors and XML. multipart.py and multipart.py handle uploads in parts. The creates that commits wait for can
 instead arrive through frame_receiver.py.
 
 server_process.py puts these parts together and runs the process, and server_process.py reports its state. engine.py

@@ -19,12 +19,11 @@ from typing import Final, Protocol
 
 import google_crc32c
 
-from threefold.storage.server.aws_chunked import Chunks, ChunkSigner
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.object_metadata import BLOCK_BYTES
 from threefold.storage.server.s3 import S3Error, bad_request
-from threefold.storage.server.signature_check import SIGNED_CHUNKS, UNSIGNED, UNSIGNED_TRAILER
+from threefold.storage.server.signature_check import SIGNED_CHUNKS, UNSIGNED, UNSIGNED_TRAILER, Chunks, ChunkSigner
 
 PREFIX: Final = "x-amz-checksum-"
 KINDS: Final = ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")

@@ -12,8 +12,8 @@ uploads.py keeps the copies that outlast their writer's wait.
 postgres_manifest.py writes PostgreSQL's own backup manifest for a snapshot.
 
 **Upkeep.** retention.py decides which snapshots to keep. delete_intents.py explains why a prune and a new snapshot can
-run at the same time, and snapshot_risk.py describes what the snapshot's check can find. revisions.py names the
-manifests that a repack writes, and vault_validation.py verifies an object before it is copied. snapshot_risk.py takes a
-manifest back. copy_records.py has the pins, and the record of the gaps between old copies; stored_copy_records.py reads
-them.
+run at the same time, and delete_intents.py describes what the snapshot's check can find. revisions.py names the
+manifests that a repack writes, and vault_validation.py verifies an object before it is copied. delete_intents.py takes
+a manifest back. copy_records.py has the pins, and the record of the gaps between old copies; stored_copy_records.py
+reads them.
 """

@@ -27,13 +27,11 @@ from threefold.storage.vault import manifest as manifests
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunker import ChunkNamer
 from threefold.storage.vault.copy_records import CopyRecords, Pin
-from threefold.storage.vault.delete_intents import read_marks
+from threefold.storage.vault.delete_intents import NeededLog, SnapshotRisk, read_marks, too_few_copies, withdraw
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.pack import ChunkLocation
-from threefold.storage.vault.pack_probe import reusable_packs
-from threefold.storage.vault.presence import Presence, presence_of
+from threefold.storage.vault.presence import Presence, presence_of, reusable_packs
 from threefold.storage.vault.revisions import by_original, original
-from threefold.storage.vault.snapshot_risk import NeededLog, SnapshotRisk, too_few_copies, withdraw
 from threefold.storage.vault.stored_copy_records import read_copy_records
 from threefold.storage.vault.uploads import UPLOAD_TIMEOUT_S, Uploads
 
@@ -167,7 +165,7 @@ class Vault:
     async def known_chunks(self) -> dict[bytes, ChunkLocation]:
         """Return the chunks that a new snapshot need not upload: those of the newest snapshots and of interrupted ones.
 
-        A chunk is included only if two stores show a copy of its pack without a sign of damage (vault/pack_probe.py),
+        A chunk is included only if two stores show a copy of its pack without a sign of damage (presence.py),
         and if prune has not marked that pack.
         """
         found_on, _ = await self._listed(manifests.PREFIX)

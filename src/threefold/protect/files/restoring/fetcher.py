@@ -32,9 +32,8 @@ from threefold.protect.files.sources.mounts import mounted_within
 from threefold.protect.files.sources.path_changes import ancestors
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Why
-from threefold.storage.files.chunk_opener import Content
 from threefold.storage.files.file_version import Flag, Kind, Version, is_safe
-from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.set_stores import Content, SetStores
 
 T = TypeVar("T")
 _VERSIONS_AT_ONCE: Final = 400  # choosing them blocks the event loop

@@ -26,8 +26,8 @@ from threefold.protect.files.restoring.restore_result import Restored
 from threefold.protect.files.restoring.work_list import Read, RestorePiece
 from threefold.protect.files.restoring.writer import ContentWriter, WriteOptions, is_whole_file
 from threefold.protect.files.sources.workers import Worker, WorkerEndedError, serve, worker_count
-from threefold.storage.files.chunk_opener import ChunkOpener
 from threefold.storage.files.set_objects import ChunkPlace
+from threefold.storage.files.set_stores import ChunkOpener
 from threefold.storage.vault.pack import READ_BYTES
 
 MIN_FILES: Final = 5000  # with fewer small files, starting the processes costs more than it saves

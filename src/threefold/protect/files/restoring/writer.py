@@ -36,9 +36,9 @@ from threefold.protect.files.restoring.target_disk import Folders
 from threefold.protect.files.restoring.work_list import Placing, Read, RestorePiece, WorkList
 from threefold.protect.files.sources import holes, xattrs
 from threefold.protect.files.sources.mounts import mounts_of
-from threefold.storage.files.chunk_opener import Content
 from threefold.storage.files.extended_attributes import DEFAULT_ACL
 from threefold.storage.files.file_version import Flag, Kind, Version
+from threefold.storage.files.set_stores import Content
 from threefold.storage.vault.chunker import CHUNK_BYTES
 
 _NO_ROOM: Final = {errno.ENOSPC: "the disk has no room left for it", errno.EDQUOT: "the quota has no room left for it"}
