@@ -18,7 +18,7 @@ from threefold.cli.main import make_app
 from threefold.health.alerts.alerts_wiring import connection_tests
 from threefold.host.init.settings_change import set_receivers
 from threefold.host.init.unattended_choices import Unattended
-from threefold.host.systemd.roles import Role
+from threefold.host.process_table import Role
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings.sections.sections import load
 from threefold.settings.stored_settings import storable_tables

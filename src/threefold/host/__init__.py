@@ -1,1 +1,4 @@
-"""Sets Threefold up on a machine and keeps it running: `init`, `up`, the units of `systemd`, and their tasks."""
+"""Sets Threefold up on a machine and keeps it running: `init`, `up`, the units of `systemd`, and their tasks.
+
+process_table.py says which processes a system has, for `up` and for systemd alike.
+"""

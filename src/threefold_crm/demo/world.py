@@ -14,7 +14,6 @@ import psutil
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from threefold.host.up.servers import PROTECT
 from threefold.host.up.stack import PRIMARY, Stack
 from threefold.kernel.clock import Clock
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -104,4 +103,4 @@ class World:
         return await work
 
 
-__all__ = ["PRIMARY", "PROTECT", "World"]
+__all__ = ["PRIMARY", "World"]

@@ -11,8 +11,8 @@ from tests.support.sites.settings_text import load_good
 from threefold.cli.service import run
 from threefold.cli.service.options import RestartOptions
 from threefold.cli.store.new_key import _only_in_this_shell
+from threefold.host.process_table import Role
 from threefold.host.systemd import restart_check
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.system_services import system_services
 from threefold.host.systemd.system_settings import read_folder
 from threefold.host.systemd.systemctl import UnitState

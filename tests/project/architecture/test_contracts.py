@@ -26,6 +26,7 @@ WITH_TYPES = (
     "threefold.features.standby.position",
     "threefold.features.undo.alerts.beacon",
     "threefold.health.monitor.faults",
+    "threefold.host.process_table",
     "threefold.protect.reports.files_beacon",
     "threefold.protect.reports.leader_beacon",
     "threefold.recover.plan.recovery_log",

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from tests.support.kubernetes import CHART, Object, example, render, run, template
-from threefold.host.up.schedule import JOBS
+from threefold.host.process_table import JOBS
 from threefold.kernel.version import RELEASE
 from threefold.settings.sections.sections import load
 

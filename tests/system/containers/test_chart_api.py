@@ -9,7 +9,7 @@ import pytest
 from tests.support.kubernetes import ControlPlane, Object, control_plane, example
 from tests.support.service.command import threefold
 from tests.support.waiting import Polls
-from threefold.host.up.schedule import JOBS
+from threefold.host.process_table import JOBS
 
 pytestmark = pytest.mark.slow
 

@@ -22,8 +22,8 @@ from threefold.health.alerts.alerts_wiring import heartbeat_url
 from threefold.health.alerts.heartbeat import call_heartbeat
 from threefold.host.init.settings_change import set_receivers
 from threefold.host.init.unattended_choices import Unattended, from_options, with_receivers
+from threefold.host.process_table import Role
 from threefold.host.systemd.folder_services import running_services
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.sudo import as_root
 from threefold.host.systemd.unit_folder import units_of
 from threefold.kernel.clock import SystemClock

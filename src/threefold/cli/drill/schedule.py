@@ -13,7 +13,7 @@ from typing import Any
 from threefold.cli.drill.options import ScheduleOptions
 from threefold.features.drill.reports.drill_schedule import DrillHistory, day_of
 from threefold.features.drill.reports_wiring import archive_of, schedule_of
-from threefold.host.systemd.roles import Role
+from threefold.host.process_table import Role
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock

@@ -15,9 +15,9 @@ from threefold.cli.shared.find_settings import system_files
 from threefold.cli.shared.invocation import use_settings
 from threefold.host.init.existing_primary import configured_primary
 from threefold.host.init.known_systems import note_in_use
+from threefold.host.process_table import Role
 from threefold.host.systemd.folder_services import user_for
 from threefold.host.systemd.install import obsolete_units, refuse_name_of_another
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.shell_variables import keep_variables, key_warnings, missing_variables
 from threefold.host.systemd.sudo import become_root
 from threefold.host.systemd.system_services import system_services

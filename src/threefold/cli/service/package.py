@@ -11,9 +11,9 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
+from threefold.host.process_table import Role
 from threefold.host.systemd.install import remove_units, restart_in_turn
 from threefold.host.systemd.package_use import package_processes, package_units, unused_versions
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.systemctl import unit_states
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel import local_files

@@ -22,9 +22,9 @@ from threefold.cli.shared.find_settings import system_files
 from threefold.host.init.existing_primary import active_primary, configured_primary
 from threefold.host.init.known_systems import noted_systems, was_released
 from threefold.host.init.primary_steps import released_names
+from threefold.host.process_table import Role
 from threefold.host.systemd.account import find_account
 from threefold.host.systemd.package_use import other_units, package_processes, package_units
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.unit_folder import InstalledUnit
 from threefold.host.systemd.units import values_of
 from threefold.kernel import local_files

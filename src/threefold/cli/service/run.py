@@ -19,9 +19,10 @@ from threefold.cli.service.options import (
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.cli.shared.past_folder import refuse_past
+from threefold.host.process_table import Role
 from threefold.host.systemd.install import refuse_name_of_another, remove_units, restart_in_turn
 from threefold.host.systemd.restart_check import refuse_unusable_settings
-from threefold.host.systemd.roles import Role, is_bridge, parse_roles
+from threefold.host.systemd.roles import is_bridge, parse_roles
 from threefold.host.systemd.storage_service import storage_service
 from threefold.host.systemd.sudo import become_root
 from threefold.host.systemd.system_services import shared_services, system_services

@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from threefold.host.systemd.roles import Role
+from threefold.host.process_table import Role
 from threefold.host.systemd.units import Runtime, Service
 from threefold.kernel.disk.variables_file import read_variables
 from threefold.kernel.errors import BadInput, ThreefoldError

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Literal
 
-from threefold.host.systemd.roles import Role
+from threefold.host.process_table import Role
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel import local_files
 from threefold.settings.deployment_reader import ownership_of

@@ -22,11 +22,12 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
+from threefold.host.process_table import Role
 from threefold.host.systemd import database_cluster
 from threefold.host.systemd.database_cluster import write_undoably
 from threefold.host.systemd.database_starters import Starter, find_starters, rivals
 from threefold.host.systemd.database_unit import DatabaseUnit, SocketFolder
-from threefold.host.systemd.roles import Role, service_name
+from threefold.host.systemd.roles import service_name
 from threefold.host.systemd.systemctl import systemctl
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS
 from threefold.kernel.clock import Clock

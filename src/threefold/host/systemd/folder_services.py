@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.host.systemd.roles import Role
+from threefold.host.process_table import Role
 from threefold.host.systemd.systemctl import unit_states
 from threefold.host.systemd.unit_folder import units_of
 from threefold.kernel import local_files

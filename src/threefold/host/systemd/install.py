@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 import shlex
 import shutil
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from threefold.host.process_table import PROCESSES, RestartStage, Role
 from threefold.host.systemd import account as accounts
-from threefold.host.systemd.roles import Role, parse_unit
+from threefold.host.systemd.roles import parse_unit
 from threefold.host.systemd.system_settings import SystemSettings
 from threefold.host.systemd.systemctl import systemctl, unit_states
 from threefold.host.systemd.unit_folder import (
@@ -33,14 +34,6 @@ from threefold.settings.home import Home
 _POLL_S: Final = 0.25
 _STABLE_S: Final = 3.0  # a wrong key or password ends a process soon after its start
 _START_TIMEOUT_S: Final = 90.0
-# The guard is first, so that it runs while the others restart. The DRaaS server is last: it holds new formats back.
-_RESTART_ORDER: Final[Mapping[Role | None, int]] = {
-    Role.GUARD: 0,
-    Role.STORAGE: 1,
-    Role.STORES: 1,
-    Role.FILES: 3,
-    Role.PROTECT: 4,
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,7 +131,8 @@ async def start(plan: Installation, running: Collection[str], clock: Clock, note
     """Start the units, and restart those that changed, unless they are ``running`` anew. Raises ThreefoldError."""
     services = [each for each in plan.services if each.enabled_unit not in running]
     changed = [each.enabled_unit for each in services if plan.changes[each.enabled_unit] != "unchanged"]
-    in_turn = [unit for unit, state in unit_states(changed).items() if state.runs and _role(unit) in _RESTART_ORDER]
+    restarting = [unit for unit, state in unit_states(changed).items() if state.runs]
+    in_turn = [unit for unit in restarting if _restart_stage(unit) is not RestartStage.NOT_AWAITED]
     commands: dict[str, list[str]] = {}
     for service in (each for each in services if each.enabled_unit not in in_turn):
         command = "restart" if service.enabled_unit in changed else "reload-or-restart" if service.reloads else "start"
@@ -150,7 +144,7 @@ async def start(plan: Installation, running: Collection[str], clock: Clock, note
 
 async def restart_in_turn(units: Collection[str], clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Restart one unit at a time, so that commits continue, and return the order. Raises ThreefoldError."""
-    ordered = sorted(units, key=lambda unit: _RESTART_ORDER.get(_role(unit), 2))
+    ordered = sorted(units, key=_restart_stage)
     for unit in ordered:
         note(f"restarting {unit}")
         systemctl("restart", "--no-block", unit)
@@ -158,9 +152,9 @@ async def restart_in_turn(units: Collection[str], clock: Clock, note: Callable[[
     return ordered
 
 
-def _role(unit: str) -> Role | None:
+def _restart_stage(unit: str) -> RestartStage:
     parsed = parse_unit(unit)
-    return parsed[0] if parsed else None
+    return PROCESSES[parsed[0]].restart_stage if parsed else RestartStage.NOT_AWAITED
 
 
 async def wait_until_started(units: Sequence[str], clock: Clock) -> None:
@@ -189,9 +183,8 @@ def remove_units(units: Sequence[str]) -> None:
         return
     if systemd_runs():
         stores = [unit for unit in units if unit.startswith(f"threefold-{Role.STORES}")]
-        for group in filter(
-            None, ([unit for unit in units if unit not in stores], stores)
-        ):  # the last changes need them
+        others = [unit for unit in units if unit not in stores]
+        for group in filter(None, (others, stores)):  # the last changes need the stores
             systemctl("stop", *group)
     systemctl("disable", "--no-reload", *units)
     delete_units(SYSTEM_UNITS, units)

@@ -12,8 +12,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from threefold.host.process_table import Role
 from threefold.host.systemd.account import check_reads, find_account
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.system_settings import is_override
 from threefold.host.systemd.systemctl import systemctl
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, InstalledUnit, installed_units

@@ -1,36 +1,12 @@
-"""The roles that a host can have for a system, and the names of their units. Pure."""
+"""Names the unit of each role, and reads the role from a name. Pure."""
 
 from __future__ import annotations
 
 import re
-from enum import StrEnum
 from typing import Final
 
+from threefold.host.process_table import Role
 from threefold.kernel.errors import BadInput
-
-
-class Role(StrEnum):
-    PROTECT = "protect"
-    GUARD = "guard"
-    FILES = "files"
-    STORES = "stores"
-    UP = "up"
-    STANDBY = "standby"
-    SENTINEL = "sentinel"
-    SOURCE = "source"
-    CRM = "crm"
-    RECORDS = "records"
-    WATCH = "watch"
-    PLAN = "plan"
-    CONSOLE = "console"
-    SNAPSHOT = "snapshot"
-    PRUNE = "prune"
-    SCRUB = "scrub"
-    DRILL = "drill"
-    STORAGE = "storage"
-
-
-SHARED_ROLES: Final = (Role.PROTECT, Role.SENTINEL, Role.CONSOLE)  # their verbs have --all
 
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}"
 _UNIT: Final = re.compile(rf"threefold-({'|'.join(Role)})(?:-all|(?:-[A-Za-z0-9-]+)?@({_NAME}))\.(?:service|timer)")

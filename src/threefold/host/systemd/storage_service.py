@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.host.systemd.roles import Role, service_name
+from threefold.host.process_table import PROCESSES, Role
+from threefold.host.systemd.roles import service_name
 from threefold.host.systemd.units import Service
 from threefold.kernel.errors import BadInput
 from threefold.storage.server.access_key_file import from_file
@@ -35,10 +36,11 @@ def storage_service(
     files = {option: path.absolute() for option, path in given.items() if path}  # a renewal may change a link
     options = {"--data": data, "--listen": listen, "--min-free": min_free, **files}
     words = [word for option, value in options.items() if value is not None for word in (option, str(value))]
+    process = PROCESSES[Role.STORAGE]
     return Service(
         name=service_name(Role.STORAGE, name),
-        description=f"Threefold storage server ({name})",
-        arguments=("storage", "serve", *words, *(["--allow-http"] if allow_http else [])),
+        description=f"Threefold {process.description} ({name})",
+        arguments=(*process.arguments, *words, *(["--allow-http"] if allow_http else [])),
         reads=tuple(files.values()),
         folders=(data,),
         port=int(port),

@@ -1,4 +1,4 @@
-"""Derives the services of a system from its settings: their commands, and what each reads and writes."""
+"""Derives the services of a system from host/process_table.py, and adds what each reads and writes."""
 
 from __future__ import annotations
 
@@ -11,13 +11,12 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.host.systemd.roles import SHARED_ROLES, Role, service_name
+from threefold.host.process_table import JOBS, PROCESSES, Hosting, Job, Role, RunBy, needed_roles, warm_standby_folder
+from threefold.host.systemd.roles import service_name
 from threefold.host.systemd.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment
 from threefold.host.systemd.units import STORE_PORT, Schedule, Service
 from threefold.host.systemd.watches import wanted_watches
 from threefold.host.up.file_agents import agent_names, local_agents, local_paths
-from threefold.host.up.records_commands import watches
-from threefold.host.up.schedule import JOBS, Job
 from threefold.host.up.up_lock import AS_SERVICE, OWN_GUARD
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Fenced
@@ -37,30 +36,7 @@ from threefold.storage.stores.environment import EXPECTED_IDENTITY
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
-_STORES: Final = ("system", "keys", "store")
-# role: (description, command, the sections whose secrets it reads)
-_ROLES: Final = {
-    Role.PROTECT: ("DRaaS server", "protect --wait", (*_STORES, "alerts", "desk")),
-    Role.GUARD: ("guard", "guard", (*_STORES, "alerts")),
-    Role.FILES: ("files agent", "files run", (*_STORES, "files", "alerts")),
-    Role.STORES: ("local storage servers", "up --stores-only", _STORES),
-    Role.UP: ("database and all its servers", "up", (*_STORES, "files", "alerts", "crm", "records", "desk")),
-    Role.STANDBY: ("standby agent", "standby", (*_STORES, "alerts")),
-    Role.SENTINEL: ("sentinel", "sentinel", (*_STORES, "alerts")),
-    Role.SOURCE: ("copy of the managed database", "source run", ("system", "source")),
-    Role.CRM: ("CRM", "crm serve", ("crm",)),
-    Role.RECORDS: ("records API", "records serve --api-only", (*_STORES, "records", "crm")),
-    Role.WATCH: ("mass change alerts", "records watch", (*_STORES, "records", "alerts")),
-    Role.PLAN: ("disaster plan", "plan serve", (*_STORES, "crm", "calls")),
-    Role.CONSOLE: ("console", "console", _STORES),
-    Role.SNAPSHOT: ("daily snapshot", JOBS["snapshot"].command, _STORES),
-    Role.PRUNE: ("daily prune", JOBS["prune"].command, _STORES),
-    Role.SCRUB: ("monthly scrub", JOBS["scrub"].command, _STORES),
-    Role.DRILL: ("drill, when it is due", JOBS["drill"].command, _STORES),
-}
 _SOCKET_DIRS: Final = (Path("/run/postgresql"), Path("/tmp"))  # noqa: S108 - Debian's default and PostgreSQL's own
-_GUARD_WATCHDOG_S: Final = 15
-_SLOW_WATCHDOG_S: Final = 300  # these processes delete and scan large folders between two iterations of the event loop
 
 
 def system_services(
@@ -87,13 +63,13 @@ def _reading_variables(service: Service, system: SystemSettings) -> Service:
 
 
 def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
-    """The services of all systems, with one process for each of the `SHARED_ROLES`. Raises BadInput."""
+    """The services of all systems, with one process for each role that can serve them all. Raises BadInput."""
     services = []
     protected = [system for system in systems if isinstance(system.settings, Settings)]
     for role in Role:
         concerned = protected if protected and role is not Role.CRM else systems
         each = [_service(system, role, site) for system in concerned if role in _roles(system, roles)]
-        if each and role in SHARED_ROLES:
+        if each and PROCESSES[role].serves_all:
             check_shared_environment(systems)
             merge = _merge_consoles if role is Role.CONSOLE else partial(_merge, role)
             each = [merge(each, systems[0].file.parent)]
@@ -105,42 +81,35 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
     settings = system.settings
     if not isinstance(settings, Settings):
         return list(chosen or [Role.CRM])
-    if system.in_folder and ownership_of(settings).owns_primary:
-        return list(chosen or (Role.GUARD, Role.UP, *map(Role, JOBS)))
-    implied = {
-        Role.GUARD: system.in_folder or settings.system.max_wait is not None,
-        Role.WATCH: system.in_folder and watches(settings),
-        Role.FILES: local_agents(settings, [agent] if agent else []),
-        # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
-        Role.STORES: Home(settings.folder, settings).local_stores
-        and (system.in_folder or not ownership_of(settings).has_password),
-        Role.SOURCE: settings.source,
-        Role.CRM: settings.runs_crm,
-        Role.RECORDS: settings.runs_crm and settings.crm and settings.crm.records_url,
-        Role.PLAN: "plan" in settings.model_fields_set,
-    }
-    always = Role.PROTECT, Role.CONSOLE, *map(Role, JOBS)
-    roles = set(chosen) or {*always, *(role for role, setting in implied.items() if setting)}
-    if Role.PROTECT in roles and _has_agent(settings):
+    ownership = ownership_of(settings)
+    owns_primary = system.in_folder and ownership.owns_primary
+    # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
+    may_have_stores = system.in_folder or not ownership.has_password
+    host = Hosting(
+        settings=settings,
+        run_by=RunBy.FOLDER_UNITS if system.in_folder else RunBy.NAMED_UNITS,
+        owns_primary=owns_primary,
+        has_local_stores=may_have_stores and bool(Home(settings.folder, settings).local_stores),
+        has_files_agent=bool(local_agents(settings, [agent] if agent else [])),
+    )
+    roles = set(chosen or needed_roles(host))
+    if Role.PROTECT in roles and warm_standby_folder(settings) and not owns_primary:
         roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
-    return [role for role in Role if role in roles]
-
-
-def _has_agent(settings: Settings) -> bool:
-    return settings.recovery.standby == "warm" and settings.recovery.data_dir is not None
+    return [role for role in PROCESSES if role in roles]
 
 
 def _service(system: SystemSettings, role: Role, site: str | None, agent: str | None = None) -> Service:
     if role is Role.STORAGE:
         raise BadInput("a storage server belongs to no system", hint="see threefold service install-storage --help")
-    description, command, sections = _ROLES[role]
+    process = PROCESSES[role]
     site_option = ("--site", site) if site and role in {Role.STANDBY, Role.SENTINEL} else ()
     service = Service(
         name=service_name(role, system.name),
-        description=f"Threefold {description} ({system.name})",
-        arguments=(*command.split(), *site_option, "--config", str(system.file)),
+        description=f"Threefold {process.description} ({system.name})",
+        arguments=(*process.arguments, *site_option, "--config", str(system.file)),
         environment_files=() if system.in_folder else (system.environment_file,),
-        reads=system.needed_files(sections),
+        reads=system.needed_files(process.secrets),
+        watchdog_s=process.watchdog_s,
         schedule=_schedule(JOBS[role]) if role in JOBS else None,
     )
     settings = system.settings
@@ -263,7 +232,7 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
 def _guard(service: Service, system: SystemSettings, settings: Settings) -> Service:
     """The guard depends on no other unit, and not on the network: it has to act when these fail."""
     folders = (system.path(guard_folder(settings)),)
-    return replace(service, folders=folders, watchdog_s=_GUARD_WATCHDOG_S, is_urgent=True)
+    return replace(service, folders=folders, is_urgent=True)
 
 
 def _with_guard_folder(service: Service, system: SystemSettings, settings: Settings) -> Service:
@@ -280,7 +249,7 @@ def _protect(service: Service, system: SystemSettings, settings: Settings) -> Se
     service = replace(
         service,
         folders=(system.path(settings.failover.spool_dir),) if spools else (),
-        environment={AGENT_SERVICES: system.file.stem} if _has_agent(settings) else {},
+        environment={AGENT_SERVICES: system.file.stem} if warm_standby_folder(settings) else {},
         starts_postgres=True,  # through its own agent, if the standby becomes warm after the installation
         bridged=not spools,  # a spool has one writer
         turns=_turns(system),
@@ -318,7 +287,6 @@ def _standby(service: Service, system: SystemSettings, settings: Settings, site:
         data_dirs=(data_dir, *(each for each in linked if not each.is_relative_to(data_dir.parent.resolve()))),
         socket_dirs=_SOCKET_DIRS,
         starts_postgres=True,
-        watchdog_s=_SLOW_WATCHDOG_S,
     )
 
 
@@ -345,7 +313,6 @@ def _records(service: Service, system: SystemSettings, settings: Settings) -> Se
         arguments=(*service.arguments, "--database", database_name(dsn)),
         folders=(system.path(own.work_dir),) if own.work_dir else (),
         files=(system.path(own.audit),),
-        watchdog_s=_SLOW_WATCHDOG_S,
     )
 
 
@@ -381,7 +348,6 @@ def _console(service: Service, system: SystemSettings, settings: Settings) -> Se
         recovers=True,
         socket_dirs=_SOCKET_DIRS,
         starts_postgres=True,
-        watchdog_s=_SLOW_WATCHDOG_S,
         port=int(own.listen.rpartition(":")[2]),
     )
     service = _with_guard_folder(service, system, settings)
@@ -451,7 +417,7 @@ def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Servic
     return replace(
         services[0],
         name=service_name(role, None),
-        description=f"Threefold {_ROLES[role][0]} (all systems)",
+        description=f"Threefold {PROCESSES[role].description} (all systems)",
         arguments=(*arguments[: arguments.index("--config")], "--all"),
         environment={"THREEFOLD_SYSTEMS_DIR": str(systems_dir)} | ({AGENT_SERVICES: agents} if agents else {}),
         environment_files=tuple(path for each in services for path in each.environment_files if path.exists()),

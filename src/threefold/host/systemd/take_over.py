@@ -19,9 +19,9 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
+from threefold.host.process_table import Role
 from threefold.host.systemd.account import run_trial
 from threefold.host.systemd.install import Installation, start, wait_until_started
-from threefold.host.systemd.roles import Role
 from threefold.host.systemd.system_settings import SystemSettings
 from threefold.host.systemd.systemctl import systemctl
 from threefold.host.systemd.unit_folder import units_of

@@ -9,7 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.host.systemd.roles import Role, is_bridge, parse_unit
+from threefold.host.process_table import Role
+from threefold.host.systemd.roles import is_bridge, parse_unit
 from threefold.host.systemd.systemctl import unit_states
 from threefold.host.systemd.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
 from threefold.kernel import local_files

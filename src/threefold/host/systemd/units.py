@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.init.service_state import SERVICE_STATE, production_dir
+from threefold.host.process_table import WATCHDOG_S
 from threefold.host.systemd.roles import bridge_name
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import TARGETS_SUFFIX, TARGETS_VARIABLE
@@ -118,7 +119,7 @@ class Service:
     recovers: bool = False  # it may put a production database into `Runtime.production_dir`
     socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
     schedule: Schedule | None = None
-    watchdog_s: int = 60
+    watchdog_s: int = WATCHDOG_S
     starts_postgres: bool = False
     reloads: bool = False
     port: int | None = None

@@ -30,11 +30,17 @@ from threefold.host.init.from_stores.first_login import first_login
 from threefold.host.init.primary_steps import setting_statements, wait_settings
 from threefold.host.systemd.folder_services import user_for
 from threefold.host.up.existing_advice import lost_store, not_prepared, primary_away
-from threefold.host.up.flow import UpDialogue, UpRequest, measure, renew_sheet, snapshots_and_timeline, start_agents
+from threefold.host.up.flow import (
+    UpDialogue,
+    UpRequest,
+    keep_children,
+    measure,
+    renew_sheet,
+    snapshots_and_timeline,
+)
 from threefold.host.up.production_check import ProductionCheck
 from threefold.host.up.restarts import with_hint
 from threefold.host.up.schedule import Schedule
-from threefold.host.up.servers import CRM, PROTECT, SOURCE
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
@@ -335,17 +341,9 @@ class ExistingPrimarySteps:
     async def _start_servers(self, stack: Stack) -> None:
         if self.began:
             return
-        settings = self._home.settings
         self._reports.note("starting the protection")
         self.began = True
-        await stack.keep(PROTECT, [PROTECT, "--wait"], self._reports)
-        await start_agents(stack, self._request.agents, self._reports)
-        if settings.source is not None:
-            await stack.keep(SOURCE, [SOURCE, "run"], self._reports)
-        if settings.runs_crm:
-            await stack.keep(CRM, [CRM, "serve"], self._reports)
-        await stack.start_alerts(self._reports)
-        await self._dialogue.start_console(stack)
+        await keep_children(stack, self._request, self._dialogue)
 
     async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
         """Take a snapshot unless this timeline has one: a recovery then need not replay an earlier timeline."""

@@ -15,8 +15,17 @@ from typing import Any, Protocol
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.health.status.system_status import SystemStatus
 from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.process_table import Role
 from threefold.host.systemd.notify import notify_ready
-from threefold.host.up.flow import UpDialogue, UpRequest, measure, renew_sheet, snapshots_and_timeline, start_agents
+from threefold.host.up.flow import (
+    UpDialogue,
+    UpRequest,
+    keep_children,
+    measure,
+    renew_sheet,
+    snapshots_and_timeline,
+    start_agents,
+)
 from threefold.host.up.lifetime import STOPPED_HINT
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.host.up.primary import places_of
@@ -106,8 +115,8 @@ class OwnPrimarySteps:
 
     async def start_application(self, stack: Stack) -> None:
         self._people = await _start_crm(stack, self._reports)
-        await self._dialogue.start_console(stack)  # its plan needs the CRM's tables
-        await stack.start_alerts(self._reports)
+        started = {Role.PROTECT, Role.FILES, Role.STANDBY, Role.CRM}
+        await keep_children(stack, self._request, self._dialogue, started=started)  # the plan needs the CRM's tables
         if self._prepare_demo is not None:
             await self._prepare_demo(stack)
 

@@ -13,10 +13,10 @@ from typing import Final
 
 import psycopg
 
+from threefold.host.process_table import Role
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.host.up.primary import Place, places_of
 from threefold.host.up.restarts import RestartCallbacks, report
-from threefold.host.up.servers import CRM, PROTECT
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -27,7 +27,7 @@ _POLL_S: Final = 0.5
 async def watch_primary(stack: Stack, clock: Clock, reports: RestartCallbacks, advice: Callable[[], str]) -> None:
     """Runs until cancelled, and sets `Stack.failure`. ``advice``: what the user can do after the end of PostgreSQL."""
     primary = stack.primary
-    await stack.keep(PROTECT, [PROTECT, "--wait"], reports)
+    await stack.keep_role(Role.PROTECT, reports)
     await _keep_crm(stack, reports)
     pid = primary.pid
     while True:
@@ -36,10 +36,10 @@ async def watch_primary(stack: Stack, clock: Clock, reports: RestartCallbacks, a
             stack.failure = f"PostgreSQL ended: {primary.server.log_tail()}"
             report(reports.warn, f"{stack.failure}\n{advice()}")
         stack.restore_pid_files()
-        if stack.failure and _is_being_recovered(stack) and CRM in stack.children:
+        if stack.failure and _is_being_recovered(stack) and Role.CRM in stack.children:
             report(reports.note, "a recovery has begun: the CRM is stopped until commits wait for the stores again")
-            await stack.stop_process(CRM)
-            del stack.children[CRM]
+            await stack.stop_process(Role.CRM)
+            del stack.children[Role.CRM]
         for place in places_of(stack.home):
             is_new = stack.failure or place != primary.place
             if is_new and await asyncio.to_thread(primary.is_protected_at, place):
@@ -63,7 +63,7 @@ async def _adopt(stack: Stack, place: Place, reports: RestartCallbacks) -> int |
     except (ThreefoldError, psycopg.OperationalError):
         return None
     stack.failure = ""
-    if CRM not in stack.children:
+    if Role.CRM not in stack.children:
         await _keep_crm(stack, reports)
     report(reports.note, f"PostgreSQL runs again, at site {place.site} on port {place.port}, with the DRaaS server")
     return stack.primary.pid
@@ -71,4 +71,4 @@ async def _adopt(stack: Stack, place: Place, reports: RestartCallbacks) -> int |
 
 async def _keep_crm(stack: Stack, reports: RestartCallbacks) -> None:
     if stack.home.settings.runs_crm:
-        await stack.keep(CRM, [CRM, "serve"], reports)
+        await stack.keep_role(Role.CRM, reports)

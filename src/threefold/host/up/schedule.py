@@ -1,4 +1,4 @@
-"""The regular jobs of a system, and their schedule in `threefold up`. The timers of systemd have the same times.
+"""Runs the regular jobs of host/process_table.py for `threefold up`. The timers of systemd have the same times.
 
 ``schedule.json`` in the folder has the time at which each job is due, so a job that was missed runs after the next
 start. Each job has its own task: a scrub of several days delays no snapshot.
@@ -8,14 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import json
-import zlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import datetime
 from pathlib import Path
 from typing import Final
 
+from threefold.host.process_table import JOBS, Job
 from threefold.host.up.restarts import RestartCallbacks, report, with_hint
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.atomic_file import replace_file
@@ -23,43 +22,6 @@ from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.output.notes import Detail
 
 _MAX_SLEEP_S: Final = 30.0  # the wall clock may be set, or the machine suspended
-
-
-@dataclass(frozen=True, slots=True)
-class Job:
-    """A Threefold command that runs regularly.
-
-    It starts within ``spread`` after ``hour``, local time, daily or on the first of the month. ``retry`` is the pause
-    after a failure; None waits until the next regular time.
-    """
-
-    verb: str
-    options: tuple[str, ...]
-    hour: int
-    spread: timedelta
-    retry: timedelta | None
-    monthly: bool = False
-
-    @property
-    def command(self) -> str:
-        return " ".join((self.verb, *self.options))
-
-    def next_after(self, moment: datetime, system: str) -> datetime:
-        """The first regular time after ``moment``. Each system has its own, which is always the same."""
-        offset = timedelta(minutes=zlib.crc32(f"{system} {self.verb}".encode()) % (self.spread // timedelta(minutes=1)))
-        day = moment.astimezone().replace(hour=self.hour, minute=0, second=0, microsecond=0, tzinfo=None)
-        days = (day + timedelta(days=number) for number in range(-2, 34))
-        times = ((each + offset).astimezone() for each in days if each.day == 1 or not self.monthly)
-        return next(each for each in times if each > moment)
-
-
-JOBS: Final = {
-    "snapshot": Job("snapshot", (), 0, timedelta(hours=4), timedelta(minutes=15)),
-    "prune": Job("prune", (), 5, timedelta(hours=2), timedelta(hours=1)),
-    "scrub": Job("store scrub", ("--rate", "20MB/s"), 8, timedelta(days=1), timedelta(days=1), monthly=True),
-    # The command decides whether a drill is due, and when a failed one is repeated.
-    "drill": Job("drill run", ("--if-due",), 1, timedelta(hours=3), None),
-}
 
 
 class Schedule:

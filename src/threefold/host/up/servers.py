@@ -15,6 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from threefold.host.process_table import PROCESSES, SLOW_WATCHDOG_S, Job, Role, StopStage, process_of_child
 from threefold.host.up.command_output import CommandOutput
 from threefold.host.up.log_files import limit_logs
 from threefold.host.up.processes import (
@@ -27,21 +28,12 @@ from threefold.host.up.processes import (
     wait_until_ready,
 )
 from threefold.host.up.restarts import RestartCallbacks, keep_running, report
-from threefold.host.up.schedule import Job
-from threefold.host.up.watchdog import SLOW_TIMEOUT_S, Watchdog, WatchdogState, timeout_of
+from threefold.host.up.watchdog import Watchdog, WatchdogState, timeout_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.settings.home_folder import HomeFolder
-
-PROTECT = "protect"
-CRM = "crm"
-CONSOLE = "console"
-ALERTS = "alerts"
-PLAN = "plan"
-FILES = "files"
-SOURCE = "source"
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,12 +107,11 @@ class Servers:
         for each in state.children:
             child = self.children[each.name] = Child.inherited(each, self.on_line)
             self._noted.add(each.name)
+            self._watchdog.watch(child, timeout_of(each.name))
             kept = state.kept[each.name]
             if isinstance(kept, LocalStore):
-                self._watchdog.watch(child, timeout_of(["storage"]))
                 self._keep_store(kept, reports)
             else:
-                self._watchdog.watch(child, timeout_of(kept))
                 await self.keep(each.name, kept, reports)
         self._watchdog.inherit(state.watchdog)
 
@@ -132,8 +123,8 @@ class Servers:
 
     async def _start_store(self, store: LocalStore) -> None:
         refuse_if_in_use(store.address, store.name)
-        arguments = ["storage", "serve", "--data", str(self.home.storage(store.name)), "--listen", store.address]
-        child = await self._start(store.name, arguments, store.keys)
+        options = ["--data", str(self.home.storage(store.name)), "--listen", store.address]
+        child = await self._start(store.name, [*PROCESSES[Role.STORAGE].arguments, *options], store.keys)
         await wait_until_ready(accepts_connections(store.address), child, f"it served {store.address}")
 
     def _keep_store(self, store: LocalStore, reports: RestartCallbacks) -> None:
@@ -166,6 +157,11 @@ class Servers:
         child = self.children.get(name) or await again()
         self._kept[name] = arguments
         self._keep_running(name, child, again, reports)
+
+    async def keep_role(self, role: Role, reports: RestartCallbacks, *options: str) -> None:
+        """Run a row of the table of processes as with `keep`, with further options."""
+        process = PROCESSES[role]
+        await self.keep(process.child, [*process.arguments, *options], reports)
 
     def _keep_running(
         self, name: str, child: Child, again: Callable[[], Awaitable[Child]], reports: RestartCallbacks
@@ -217,7 +213,7 @@ class Servers:
                 set_up.extend()
 
         child = await start(verb, ["threefold", *command], on_line, environment=environment)
-        self._watchdog.watch(child, SLOW_TIMEOUT_S)
+        self._watchdog.watch(child, SLOW_WATCHDOG_S)
         name = verb.replace(" ", "-")
         try:
             self._note(name, child.pid)
@@ -239,19 +235,16 @@ class Servers:
         return "not due" if result.get("due") is False else "done"
 
     async def stop(self) -> None:
-        """Stop the console, `records watch`, the CRM, PostgreSQL, the DRaaS server and agents, and the stores.
+        """Stop all servers, in the order of `StopStage`.
 
-        PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
-        here are stopped; those of another `threefold up` on the same folder keep running.
+        Only processes that were started here are stopped; those of another `threefold up` on the folder keep running.
         """
         self._stopping = True
         await cancel_and_wait(*self._awaited_paths)
-        # The console stops first, so that the plan does not record the shutdown as a failure of the site.
-        await asyncio.gather(*map(self.stop_process, (CONSOLE, ALERTS, PLAN, SOURCE)))
-        await self.stop_process(CRM)
+        await self._stop_stage(StopStage.OBSERVERS)
+        await self._stop_stage(StopStage.APPLICATION)
         await self._stop_primary()
-        agents = [name for name in self.children if name.partition("_")[0] == FILES]
-        await asyncio.gather(*map(self.stop_process, (PROTECT, *agents)))
+        await self._stop_stage(StopStage.PROTECTION)
         await self._stop_standby()
         await cancel_and_wait(*self._restarts.values())  # only now: PostgreSQL's last changes needed two stores
         await asyncio.gather(*(child.stop() for child in self.children.values()))
@@ -260,6 +253,10 @@ class Servers:
         for name in self._noted:
             self.home.forget_process(name)
 
+    async def _stop_stage(self, stage: StopStage) -> None:
+        names = [name for name in self.children if (row := process_of_child(name)) and row.stop_stage is stage]
+        await asyncio.gather(*map(self.stop_process, names))
+
     async def _stop_primary(self) -> None:
         """Stop the folder's own PostgreSQL. Only a `Stack` runs one."""
 
@@ -267,7 +264,7 @@ class Servers:
         """Stop the folder's own standby. Only a `Stack` runs one."""
 
     async def _start(self, name: str, arguments: list[str], environment: Mapping[str, str] | None = None) -> Child:
-        timeout_s = timeout_of(arguments)
+        timeout_s = timeout_of(name)
         child = await start(
             name,
             ["threefold", *arguments],

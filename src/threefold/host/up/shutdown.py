@@ -1,8 +1,7 @@
 """Stops the servers of a folder from a process other than the `threefold up` that started them.
 
-The order is that of `Stack.stop`: programs that use the database, PostgreSQL, the DRaaS server and the files agents,
-the standby, the storage servers. Each gets a signal, and is killed after a timeout. The settings are not read: they may
-be invalid.
+They stop in the order of `StopStage`. Each gets a signal, and is killed after a timeout. The settings are not read:
+they may be invalid.
 """
 
 from __future__ import annotations
@@ -18,6 +17,7 @@ from typing import Final
 
 import psutil
 
+from threefold.host.process_table import StopStage, process_of_child
 from threefold.host.up.up_lock import is_free, read_holder
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
@@ -29,8 +29,7 @@ from threefold.postgres.server.pid_file import read_pid_file
 _POLL_S: Final = 0.1
 _TIMEOUT_S: Final = 20.0
 _UP_TIMEOUT_S: Final = 120.0
-_RANKS: Final = {"primary": 1, "files": 2, "protect": 2, "standby": 3, "standby's PostgreSQL": 4}
-_RANK_OF_STORES: Final = 5
+_STAGES_OF_DATABASES: Final = {"primary": StopStage.PRIMARY, "standby's PostgreSQL": StopStage.STANDBY_DATABASE}
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +38,7 @@ class RunningServer:
 
     name: str
     process: psutil.Process
-    rank: int
+    stage: StopStage
     database: bool = False
 
     def __str__(self) -> str:
@@ -53,17 +52,26 @@ def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
     for file in sorted((folder / local_files.RUN).glob("*.pid")) + agents:
         process = _process(file)
         if process is not None and names_folder(process.pid, folder):
-            is_store = "storage" in _arguments(process)
-            rank = _RANK_OF_STORES if is_store else _RANKS.get(file.stem.partition("_")[0], 0)
-            found[process.pid] = RunningServer(file.stem, process, rank, database=file.stem == "primary")
+            found[process.pid] = RunningServer(
+                file.stem, process, _stage_of(file.stem, process), database=file.stem == "primary"
+            )
     places = [("primary", folder / local_files.PRIMARY), ("primary", folder / local_files.NEW_PRIMARY)]
     if (folder / local_files.SECRETS).is_dir() and not os.path.lexists(folder / local_files.POSTGRES_PASSWORD):
         places = []  # an existing database is not ours to stop, even if it was recovered into this folder
     places += [("standby's PostgreSQL", standby)] if standby is not None else []
     for name, data_dir in places:
         if process := _postmaster(data_dir):
-            found[process.pid] = RunningServer(name, process, _RANKS[name], database=True)
-    return sorted(found.values(), key=lambda each: each.rank)
+            found[process.pid] = RunningServer(name, process, _STAGES_OF_DATABASES[name], database=True)
+    return sorted(found.values(), key=lambda each: each.stage)
+
+
+def _stage_of(name: str, process: psutil.Process) -> StopStage:
+    """Decide when a process stops. A name that only an earlier release has used stops first."""
+    if "storage" in _arguments(process):
+        return StopStage.STORES
+    if row := process_of_child(name):
+        return row.stop_stage
+    return _STAGES_OF_DATABASES.get(name, StopStage.OBSERVERS)
 
 
 def switched_agents(*data_dirs: Path) -> list[Path]:
@@ -113,12 +121,14 @@ async def stop_up(folder: Path, clock: Clock, note: Callable[[str], None]) -> No
 def stop_copies(folder: Path, note: Callable[[str], None]) -> list[str]:
     """Stop the copies that a console has recovered below ``folder``, and return their names. Their data stays."""
     found = {each.parent.name: _postmaster(each) for each in sorted(folder.glob("*/data"))}
-    running = [RunningServer(f"copy {name}", each, 0, database=True) for name, each in found.items() if each]
+    running = [
+        RunningServer(f"copy {name}", each, StopStage.PRIMARY, database=True) for name, each in found.items() if each
+    ]
     return _stop_in_order(running, note)
 
 
 def _stop_in_order(found: Sequence[RunningServer], note: Callable[[str], None]) -> list[str]:
-    for _, group in groupby(found, key=lambda each: each.rank):
+    for _, group in groupby(found, key=lambda each: each.stage):
         together = list(group)
         note(f"stopping {', '.join(map(str, together))}")
         for each in together:
@@ -136,7 +146,7 @@ def kill_databases(folder: Path) -> None:
     """Kill every PostgreSQL whose data is below the folder, before the folder is deleted."""
     for file in folder.rglob("postmaster.pid"):
         if process := _postmaster(file.parent):
-            server = RunningServer(file.parent.name, process, 0, database=True)
+            server = RunningServer(file.parent.name, process, StopStage.PRIMARY, database=True)
             for each in _with_children(server):
                 with suppress(psutil.Error):
                     each.kill()

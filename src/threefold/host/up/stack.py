@@ -1,8 +1,6 @@
 """Runs all processes of one folder: storage servers, PostgreSQL, the standby's agent, the DRaaS server and the CRM.
 
-They start in the order of their dependencies and stop in the reverse order. The storage servers and the DRaaS server
-run the normal commands (``threefold storage serve``, ``threefold protect``) with the normal settings. The process ids
-are in ``run/``.
+They run the normal commands of host/process_table.py with the normal settings. The process ids are in ``run/``.
 """
 
 from __future__ import annotations
@@ -15,22 +13,23 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from threefold.host.process_table import PROCESSES, Role, roles_under_up, warm_standby_folder
 from threefold.host.up import lost_primary
 from threefold.host.up.file_agents import local_agents
 from threefold.host.up.leftovers import refuse_if_running
 from threefold.host.up.log_files import LogPlaces
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.host.up.primary import LocalPrimary, Place, places_of
-from threefold.host.up.processes import OnLine, accepts_connections, refuse_if_in_use, wait_until_ready
-from threefold.host.up.records_commands import api_database, watches
+from threefold.host.up.processes import Child, OnLine, accepts_connections, refuse_if_in_use, wait_until_ready
 from threefold.host.up.restarts import RestartCallbacks, report
-from threefold.host.up.servers import ALERTS, CONSOLE, CRM, FILES, PLAN, PROTECT, LocalStore, Servers
+from threefold.host.up.servers import LocalStore, Servers
 from threefold.host.up.shutdown import stop_agent, switched_agents
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
+from threefold.postgres.conninfo import database_name
 from threefold.postgres.server.process import Server
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.recover.files.files_request import only_files_remain
@@ -41,7 +40,6 @@ from threefold.settings.home import Home
 from threefold.settings.sections.store_section import Store
 from threefold.storage.server.server_process import create_bucket
 
-STANDBY = "standby"
 _STATUS_ATTEMPTS = 3
 PRIMARY = "primary"
 _CRM_TIMEOUT_S = 90  # the first start creates its tables
@@ -92,7 +90,9 @@ class Stack(Servers):
     def log_places(self) -> LogPlaces:
         """Say where the logs are whose size `up` limits."""
         data_dirs = [place.folder for place in places_of(self.home)]
-        return LogPlaces(self.home.folder, guard_files(self.home.settings).log, data_dirs, self._standby_folder)
+        return LogPlaces(
+            self.home.folder, guard_files(self.home.settings).log, data_dirs, warm_standby_folder(self.home.settings)
+        )
 
     async def start_store(self, store: Store) -> None:
         await self._start_store(self._local(store))
@@ -166,7 +166,7 @@ class Stack(Servers):
 
     async def start_protect(self) -> None:
         """Start the DRaaS server. Returns once it streams, and makes commits wait for it from then on."""
-        child = await self._start(PROTECT, [PROTECT, "--config", str(self.home.config)])
+        child = await self._start("protect", ["protect", "--config", str(self.home.config)])  # without --wait
         streaming = asyncio.create_task(self.primary.wait_until_streaming())
         ended = asyncio.create_task(child.ended())
         try:
@@ -185,28 +185,21 @@ class Stack(Servers):
 
         It starts before the DRaaS server, which then leaves it alone, and starts another one if this one ends.
         """
-        folder = self._standby_folder
+        folder = warm_standby_folder(self.home.settings)
         if folder is None:
             return
-        child = await self._start(STANDBY, [STANDBY, "--config", str(self.home.config)])
+        child = await self._start_once(Role.STANDBY)
         await wait_until_ready(lambda: is_locked(agent_lock(folder)), child, "it locked its folder")
-
-    @property
-    def _standby_folder(self) -> Path | None:
-        recovery = self.home.settings.recovery
-        if recovery.standby != "warm" or recovery.data_dir is None:
-            return None
-        return self.home.settings.path(recovery.data_dir)
 
     async def _stop_primary(self) -> None:
         await self.primary.stop()
 
     async def _stop_standby(self) -> None:
         """Stop the agent, its files agents and its PostgreSQL, which would otherwise keep running."""
-        if STANDBY not in self.children and not self.primary.failed_over:
+        if Role.STANDBY not in self.children and not self.primary.failed_over:
             return
-        await self.stop_process(STANDBY)
-        folder = self._standby_folder
+        await self.stop_process(Role.STANDBY)
+        folder = warm_standby_folder(self.home.settings)
         for lock in switched_agents(*(place.folder for place in places_of(self.home))):
             stop_agent(lock)
         major = major_of(folder) if folder is not None else None
@@ -235,7 +228,7 @@ class Stack(Servers):
         if crm is None or not self.home.settings.runs_crm:
             return
         refuse_if_in_use(crm.listen, "the CRM")
-        child = await self._start(CRM, [CRM, "serve", "--config", str(self.home.config)], environment)
+        child = await self._start_once(Role.CRM, environment)
         await wait_until_ready(accepts_connections(crm.listen), child, f"it served {crm.listen}", within=_CRM_TIMEOUT_S)
 
     async def start_console(self, reports: RestartCallbacks, listen: str | None = None) -> None:
@@ -243,20 +236,20 @@ class Stack(Servers):
 
         Returns immediately: the protection and the CRM work without it.
         """
+        roles = roles_under_up(self.home)
         options = [f"--listen={listen}"] if listen else []
-        options += [f"--with-records-api={name}"] if (name := api_database(self.home.settings)) else []
-        options += ["--with-plan"] if self.home.serves_plan else []
-        await self.keep(CONSOLE, [CONSOLE, *options], reports)
-
-    async def start_alerts(self, reports: RestartCallbacks) -> None:
-        if watches(self.home.settings):
-            await self.keep(ALERTS, ["records", "watch"], reports)
+        if Role.RECORDS in roles and (crm := self.home.settings.crm):
+            options.append(f"--with-records-api={database_name(crm.dsn)}")
+        if Role.PLAN in roles:
+            options.append("--with-plan")
+        await self.keep_role(Role.CONSOLE, reports, *options)
 
     async def start_agents(self, standbys: Sequence[str], reports: RestartCallbacks) -> None:
         """Start a files agent for each standby name, and restart it whenever it ends."""
         site = ["--site", self.primary.place.site] if self.primary.failed_over else []
         for standby in standbys:
-            await self.keep(standby.removeprefix("threefold_"), [FILES, "run", "--standby", standby, *site], reports)
+            arguments = [*PROCESSES[Role.FILES].arguments, "--standby", standby, *site]
+            await self.keep(standby.removeprefix("threefold_"), arguments, reports)
 
     def start_agent_later(self, standby: str, reports: RestartCallbacks) -> None:
         """Start the agent once `local_agents` has it: a volume may be mounted late, or still be recovered."""
@@ -276,8 +269,13 @@ class Stack(Servers):
         """Start `threefold plan serve` without a console, and return when it listens."""
         address = self.home.settings.plan.listen
         refuse_if_in_use(address, "the plan's server")
-        child = await self._start(PLAN, [PLAN, "serve", "--config", str(self.home.config)])
+        child = await self._start_once(Role.PLAN)
         await wait_until_ready(accepts_connections(address), child, f"it served {address}", within=_CRM_TIMEOUT_S)
+
+    async def _start_once(self, role: Role, environment: Mapping[str, str] | None = None) -> Child:
+        """Start a row of the table of processes, without restarts."""
+        process = PROCESSES[role]
+        return await self._start(process.child, [*process.arguments, "--config", str(self.home.config)], environment)
 
     async def _status(self) -> dict[str, Any]:
         """Run `threefold status`, and again if it got no answer: stores that have just started can miss its timeout."""
@@ -289,7 +287,7 @@ class Stack(Servers):
 
     async def wait_for_failure(self) -> str:
         """Wait until a process that `up` needs has ended. Returns its name, exit code and last output."""
-        others = {STANDBY, *self._restarts}  # these are restarted
+        others = {Role.STANDBY, *self._restarts}  # these are restarted
         watched = {
             asyncio.create_task(child.ended()): name for name, child in self.children.items() if name not in others
         }

@@ -12,8 +12,8 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from threefold.host.init.ports import localhost_problem, port_problem
+from threefold.host.process_table import Role, roles_under_up, warm_standby_folder
 from threefold.host.up.preflight import Listener, Obstacle, port_obstacles, running_obstacle
-from threefold.host.up.records_commands import api_database
 from threefold.host.up.shutdown import RunningServer as Running
 from threefold.host.up.shutdown import servers
 from threefold.kernel import local_files
@@ -26,13 +26,8 @@ _CALLED = {"primary": "PostgreSQL", "crm": "the CRM", "records": "the records se
 
 
 def standby_folder(home: Home) -> Path | None:
-    """Data folder of the warm standby; None if `up` runs none.
-
-    That of an existing database belongs to the DRaaS server and outlives `up`, because it may become the primary.
-    """
-    recovery = home.settings.recovery
-    wanted = home.owns_primary and recovery.standby == "warm" and recovery.data_dir is not None
-    return home.settings.path(recovery.data_dir) if wanted and recovery.data_dir else None
+    """Data folder of the warm standby; None if `up` runs none."""
+    return warm_standby_folder(home.settings) if Role.STANDBY in roles_under_up(home) else None
 
 
 def obstacles(home: Home, *, new_store: str | None = None, stores_only: bool = False) -> list[Obstacle]:
@@ -52,18 +47,19 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
     names = {each.name for each in running}
     names |= {"records", "plan"} if "console" in names else set()
     settings = home.settings
+    roles = roles_under_up(home)
     addresses = [
         (store.name, home.address(store), f"endpoint of [[store]] {store.name}") for store in home.local_stores
     ]
     if home.owns_primary:
         addresses.append(("primary", f"127.0.0.1:{home.primary_port}", "port in [system] dsn"))
-    if standby_folder(home) is not None:
+    if Role.STANDBY in roles:
         addresses.append(("standby's PostgreSQL", settings.recovery.listen, "listen in [recovery]"))
-    if settings.crm and settings.runs_crm:
+    if settings.crm and Role.CRM in roles:
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
-    if api_database(settings):
+    if Role.RECORDS in roles:
         addresses.append(("records", settings.records_listen, "records_url in [crm]"))
-    if home.serves_plan:
+    if Role.PLAN in roles:
         addresses.append(("plan", settings.plan.listen, "listen in [plan]"))
     for name, address, setting in addresses:
         host, _, port = address.rpartition(":")
@@ -98,7 +94,7 @@ def _files(home: Home, *, stores_only: bool) -> Iterator[Obstacle]:
     settings = home.settings
     references: list[str | None] = [each for store in settings.store for each in store.references.values()]
     references += [settings.system.password, settings.crm.password if settings.crm and settings.runs_crm else None]
-    references.append(settings.records_token if api_database(settings) else None)
+    references.append(settings.records_token if Role.RECORDS in roles_under_up(home) else None)
     if home.owns_primary:
         references += [local_files.reference(local_files.POSTGRES_PASSWORD), settings.keys.wrapped]
     if not stores_only and not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):

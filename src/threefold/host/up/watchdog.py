@@ -12,27 +12,27 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 import psutil
 
+from threefold.host.process_table import WATCHDOG_S, process_of_child
 from threefold.host.up.processes import Child
 from threefold.kernel.clock import Clock
 
-TIMEOUT_S: Final = 60.0  # as in the units of `threefold service install`
-SLOW_TIMEOUT_S: Final = 300.0
-_SLOW_VERBS: Final = frozenset({"standby", "console"})  # they delete and scan large folders in the event loop
+TIMEOUT_S: Final = WATCHDOG_S
 _CHECKS_PER_TIMEOUT: Final = 20
 _CREDENTIALS: Final = struct.Struct("iII")  # struct ucred: pid, uid, gid
 _MESSAGE_BYTES: Final = 256
 
 
-def timeout_of(arguments: Sequence[str]) -> float:
-    """The seconds after which the server with these arguments counts as frozen."""
-    return SLOW_TIMEOUT_S if arguments[0] in _SLOW_VERBS else TIMEOUT_S
+def timeout_of(name: str) -> float:
+    """Return the seconds after which the child with this name counts as frozen."""
+    process = process_of_child(name)
+    return process.watchdog_s if process else TIMEOUT_S
 
 
 @dataclass(slots=True)
