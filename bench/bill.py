@@ -31,7 +31,7 @@ import psycopg
 
 from bench.counted_stack import CountedStack, Requests, usd_a_year, writes_in
 from threefold.host.init.create import Ports, create_home, free_ports
-from threefold.host.process_table import Role, roles_under_up
+from threefold.host.process_table import ProcessRole, roles_under_up
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.kernel.clock import SystemClock
 from threefold.settings.home import Home
@@ -166,8 +166,8 @@ async def _start(stack: CountedStack, case: Case) -> None:
     await stack.primary.make_synchronous()
     await stack.start_crm()
     await stack.start_console(reports)
-    if Role.WATCH in roles_under_up(stack.home):
-        await stack.keep_role(Role.WATCH, reports)
+    if ProcessRole.WATCH in roles_under_up(stack.home):
+        await stack.keep_role(ProcessRole.WATCH, reports)
     if case.standby == "warm":
         await stack.keep("sentinel", ["sentinel"], reports)
     await stack.snapshot()

@@ -27,7 +27,7 @@ import psycopg
 
 from bench.counted_stack import CountedStack, Requests, usd_a_year, writes_in
 from threefold.host.init.create import create_home, random_ports
-from threefold.host.process_table import Role, roles_under_up
+from threefold.host.process_table import ProcessRole, roles_under_up
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
@@ -62,13 +62,13 @@ async def measure(folder: Path, setup: str, source: Path | None, timing: Timing)
         await stack.start_protect()
         if setup == "existing":
             await stack.keep("console", ["console"], reports)
-            if Role.WATCH in roles_under_up(stack.home):
-                await stack.keep_role(Role.WATCH, reports)
+            if ProcessRole.WATCH in roles_under_up(stack.home):
+                await stack.keep_role(ProcessRole.WATCH, reports)
         if setup == "trial":
             await stack.start_crm()
             await stack.start_console(reports)
-            if Role.WATCH in roles_under_up(stack.home):
-                await stack.keep_role(Role.WATCH, reports)
+            if ProcessRole.WATCH in roles_under_up(stack.home):
+                await stack.keep_role(ProcessRole.WATCH, reports)
         if setup == "warm":
             await stack.keep("sentinel", ["sentinel"], reports)
         async with await psycopg.AsyncConnection.connect(stack.home.superuser_conninfo(), autocommit=True) as session:

@@ -18,7 +18,7 @@ from threefold.cli.main import make_app
 from threefold.health.alerts.alerts_wiring import connection_tests
 from threefold.host.init.settings_change import set_receivers
 from threefold.host.init.unattended_choices import Unattended
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings.sections.sections import load
 from threefold.settings.stored_settings import storable_tables
@@ -102,11 +102,11 @@ def test_a_receiver_and_a_heartbeat_are_added_later(tmp_path: Path, monkeypatch)
 @pytest.mark.parametrize(
     ("role", "address", "code", "restarts", "words"),
     [
-        (Role.PROTECT, "", 0, True, "use the change"),
-        (Role.PROTECT, "", 1, True, "not in use yet"),
-        (Role.PROTECT, "env:MONITOR", 0, False, "give the variable"),
-        (Role.UP, "", 0, False, "not in use yet"),
-        (Role.STORES, "", 0, False, "not in use yet"),
+        (ProcessRole.PROTECT, "", 0, True, "use the change"),
+        (ProcessRole.PROTECT, "", 1, True, "not in use yet"),
+        (ProcessRole.PROTECT, "env:MONITOR", 0, False, "give the variable"),
+        (ProcessRole.UP, "", 0, False, "not in use yet"),
+        (ProcessRole.STORES, "", 0, False, "not in use yet"),
     ],
 )
 def test_services_are_restarted_for_a_new_receiver(tmp_path, monkeypatch, role, address, code, restarts, words) -> None:
@@ -125,11 +125,11 @@ def test_nothing_is_restarted_beside_a_spool_or_while_the_guard_confirms(tmp_pat
     init(tmp_path / "dr")
     settings = load(tmp_path / "dr/threefold.toml")
     spool = settings.failover.model_copy(update={"without_quorum": "spool"})
-    assert change._may_interrupt(settings.model_copy(update={"failover": spool}), {Role.PROTECT})
-    assert not change._may_interrupt(settings, {Role.PROTECT})
+    assert change._may_interrupt(settings.model_copy(update={"failover": spool}), {ProcessRole.PROTECT})
+    assert not change._may_interrupt(settings, {ProcessRole.PROTECT})
     (settings.folder / "guard").mkdir(exist_ok=True)
     change.guard_files(settings).set_going_on("limit")
-    assert change._may_interrupt(settings, {Role.PROTECT})
+    assert change._may_interrupt(settings, {ProcessRole.PROTECT})
 
 
 @pytest.mark.slow

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from threefold.host.process_table import PROCESSES, Role
+from threefold.host.process_table import PROCESSES, ProcessRole
 from threefold.host.systemd.system_services import system_services
 from threefold.host.systemd.system_settings import read_folder
 from threefold.host.up.flow import UpRequest, keep_children
@@ -68,10 +68,10 @@ async def test_up_and_the_units_run_the_same_servers(
 
 async def test_a_row_is_enough_to_have_both_run_a_server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "threefold.toml").write_text(_EXISTING)
-    row = replace(PROCESSES[Role.SENTINEL], is_needed=lambda _: True, child="sentinel")
-    monkeypatch.setitem(PROCESSES, Role.SENTINEL, row)
+    row = replace(PROCESSES[ProcessRole.SENTINEL], is_needed=lambda _: True, child="sentinel")
+    monkeypatch.setitem(PROCESSES, ProcessRole.SENTINEL, row)
     assert "sentinel" in await _children(tmp_path, monkeypatch) & _units(tmp_path)
 
 
 def test_each_role_has_a_row() -> None:
-    assert list(PROCESSES) == list(Role)
+    assert list(PROCESSES) == list(ProcessRole)

@@ -24,7 +24,7 @@ SLOW_WATCHDOG_S: Final = 300  # for a process that deletes or scans large folder
 _OF_STORES: Final = ("system", "keys", "store")
 
 
-class Role(StrEnum):
+class ProcessRole(StrEnum):
     """The name of a process in `--role` and in its unit."""
 
     PROTECT = "protect"
@@ -89,7 +89,7 @@ class Hosting:
 
 
 @dataclass(frozen=True, slots=True)
-class Job:
+class RegularJob:
     """A Threefold command that runs regularly, by up/schedule.py or by a timer of systemd.
 
     It starts within ``spread`` after ``hour``, local time, daily or on the first of the month. ``retry`` is the pause
@@ -165,18 +165,18 @@ def _needs_watch(host: Hosting) -> bool:
 
 
 JOBS: Final = {
-    "snapshot": Job("snapshot", (), hour=0, spread=timedelta(hours=4), retry=timedelta(minutes=15)),
-    "prune": Job("prune", (), hour=5, spread=timedelta(hours=2), retry=timedelta(hours=1)),
-    "scrub": Job(
+    "snapshot": RegularJob("snapshot", (), hour=0, spread=timedelta(hours=4), retry=timedelta(minutes=15)),
+    "prune": RegularJob("prune", (), hour=5, spread=timedelta(hours=2), retry=timedelta(hours=1)),
+    "scrub": RegularJob(
         "store scrub", ("--rate", "20MB/s"), hour=8, spread=timedelta(days=1), retry=timedelta(days=1), monthly=True
     ),
     # The command decides whether a drill is due, and when a failed one is repeated.
-    "drill": Job("drill run", ("--if-due",), hour=1, spread=timedelta(hours=3), retry=None),
+    "drill": RegularJob("drill run", ("--if-due",), hour=1, spread=timedelta(hours=3), retry=None),
 }
 
 # `up` starts its children in this order.
 PROCESSES: Final = {
-    Role.PROTECT: SystemProcess(
+    ProcessRole.PROTECT: SystemProcess(
         description="DRaaS server",
         command="protect --wait",
         secrets=(*_OF_STORES, "alerts", "desk"),
@@ -186,7 +186,7 @@ PROCESSES: Final = {
         serves_all=True,
     ),
     # `up` starts it detached, because it has to act when `up` has ended.
-    Role.GUARD: SystemProcess(
+    ProcessRole.GUARD: SystemProcess(
         description="guard",
         command="guard",
         is_needed=lambda host: host.run_by is RunBy.FOLDER_UNITS or host.settings.system.max_wait is not None,
@@ -195,7 +195,7 @@ PROCESSES: Final = {
         watchdog_s=15,
     ),
     # `up` starts one for each standby name, as `files` or `files_NAME`.
-    Role.FILES: SystemProcess(
+    ProcessRole.FILES: SystemProcess(
         description="files agent",
         command="files run",
         is_needed=lambda host: host.has_files_agent,
@@ -205,20 +205,20 @@ PROCESSES: Final = {
         restart_stage=RestartStage.FILES,
     ),
     # `up` starts a storage server for each local store, before everything else.
-    Role.STORES: SystemProcess(
+    ProcessRole.STORES: SystemProcess(
         description="local storage servers",
         command="up --stores-only",
         is_needed=lambda host: host.has_local_stores,
         restart_stage=RestartStage.STORES,
     ),
-    Role.UP: SystemProcess(
+    ProcessRole.UP: SystemProcess(
         description="database and all its servers",
         command="up",
         is_needed=lambda host: host.run_by is RunBy.FOLDER_UNITS and host.owns_primary,
         secrets=(*_OF_STORES, "files", "alerts", "crm", "records", "desk"),
         watchdog_s=SLOW_WATCHDOG_S,
     ),
-    Role.STANDBY: SystemProcess(
+    ProcessRole.STANDBY: SystemProcess(
         description="standby agent",
         command="standby",
         is_needed=_needs_standby_agent,
@@ -227,21 +227,21 @@ PROCESSES: Final = {
         stop_stage=StopStage.STANDBY,
         watchdog_s=SLOW_WATCHDOG_S,
     ),
-    Role.SENTINEL: SystemProcess(
+    ProcessRole.SENTINEL: SystemProcess(
         description="sentinel",
         command="sentinel",
         is_needed=lambda _: False,  # it belongs on a third host
         secrets=(*_OF_STORES, "alerts"),
         serves_all=True,
     ),
-    Role.SOURCE: SystemProcess(
+    ProcessRole.SOURCE: SystemProcess(
         description="copy of the managed database",
         command="source run",
         is_needed=lambda host: host.settings.source is not None and not host.owns_primary,
         secrets=("system", "source"),
         child="source",
     ),
-    Role.CRM: SystemProcess(
+    ProcessRole.CRM: SystemProcess(
         description="CRM",
         command="crm serve",
         is_needed=lambda host: host.settings.runs_crm,
@@ -250,14 +250,14 @@ PROCESSES: Final = {
         stop_stage=StopStage.APPLICATION,
     ),
     # Under `up`, the console serves it.
-    Role.RECORDS: SystemProcess(
+    ProcessRole.RECORDS: SystemProcess(
         description="records API",
         command="records serve --api-only",
         is_needed=_needs_records_api,
         secrets=(*_OF_STORES, "records", "crm"),
         watchdog_s=SLOW_WATCHDOG_S,
     ),
-    Role.WATCH: SystemProcess(
+    ProcessRole.WATCH: SystemProcess(
         description="mass change alerts",
         command="records watch",
         is_needed=_needs_watch,
@@ -265,21 +265,21 @@ PROCESSES: Final = {
         child="alerts",
     ),
     # Under `up`, the console serves it. Only the demo runs it as a child.
-    Role.PLAN: SystemProcess(
+    ProcessRole.PLAN: SystemProcess(
         description="disaster plan",
         command="plan serve",
         is_needed=lambda host: "plan" in host.settings.model_fields_set,
         secrets=(*_OF_STORES, "crm", "calls"),
         child="plan",
     ),
-    Role.CONSOLE: SystemProcess(
+    ProcessRole.CONSOLE: SystemProcess(
         description="console", command="console", child="console", watchdog_s=SLOW_WATCHDOG_S, serves_all=True
     ),
-    Role.SNAPSHOT: SystemProcess(description="daily snapshot", command=JOBS["snapshot"].command),
-    Role.PRUNE: SystemProcess(description="daily prune", command=JOBS["prune"].command),
-    Role.SCRUB: SystemProcess(description="monthly scrub", command=JOBS["scrub"].command),
-    Role.DRILL: SystemProcess(description="drill, when it is due", command=JOBS["drill"].command),
-    Role.STORAGE: SystemProcess(
+    ProcessRole.SNAPSHOT: SystemProcess(description="daily snapshot", command=JOBS["snapshot"].command),
+    ProcessRole.PRUNE: SystemProcess(description="daily prune", command=JOBS["prune"].command),
+    ProcessRole.SCRUB: SystemProcess(description="monthly scrub", command=JOBS["scrub"].command),
+    ProcessRole.DRILL: SystemProcess(description="drill, when it is due", command=JOBS["drill"].command),
+    ProcessRole.STORAGE: SystemProcess(
         description="storage server",
         command="storage serve",
         is_needed=lambda _: False,  # it belongs to no system
@@ -288,15 +288,15 @@ PROCESSES: Final = {
 }
 
 
-def needed_roles(host: Hosting) -> list[Role]:
+def needed_roles(host: Hosting) -> list[ProcessRole]:
     """List the roles that the settings imply, in the order of the table."""
     roles = [role for role, process in PROCESSES.items() if process.is_needed(host)]
-    if Role.UP in roles:  # that service runs all other servers
-        return [role for role in roles if role in {Role.GUARD, Role.UP} or role in JOBS]
+    if ProcessRole.UP in roles:  # that service runs all other servers
+        return [role for role in roles if role in {ProcessRole.GUARD, ProcessRole.UP} or role in JOBS]
     return roles
 
 
-def roles_under_up(home: Home) -> list[Role]:
+def roles_under_up(home: Home) -> list[ProcessRole]:
     """List the roles that `threefold up` runs for a folder."""
     host = Hosting(
         settings=home.settings,
@@ -310,5 +310,5 @@ def roles_under_up(home: Home) -> list[Role]:
 
 def process_of_child(name: str) -> SystemProcess | None:
     """Find the row for a name in run/. Returns None for a store, PostgreSQL or a single command."""
-    child = Role.FILES if name.startswith(f"{Role.FILES}_") else name
+    child = ProcessRole.FILES if name.startswith(f"{ProcessRole.FILES}_") else name
     return next((process for process in PROCESSES.values() if process.child == child), None)

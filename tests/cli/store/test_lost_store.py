@@ -16,7 +16,7 @@ from tests.support.sites.settings_text import load_good
 from threefold.cli.shared.output import Output
 from threefold.cli.store.new_key import complete_new_store
 from threefold.cli.store.run import _trouble
-from threefold.cli.up import missing_secrets
+from threefold.cli.up import run
 from threefold.cli.up.options import UpOptions
 from threefold.health.monitor.faults import of_stores
 from threefold.host.init.settings_change import store_secret
@@ -82,13 +82,13 @@ def test_a_store_without_a_key_leads_to_its_replacement(config: Path) -> None:
 
 
 def test_up_does_not_ask_again_for_the_key_of_a_store_that_was_called_lost(config: Path, monkeypatch, capsys) -> None:
-    monkeypatch.setattr(missing_secrets, "may_ask", lambda _: True)
+    monkeypatch.setattr(run, "may_ask", lambda _: True)
     monkeypatch.setattr("builtins.input", lambda: "no")
-    monkeypatch.setattr(missing_secrets, "Home", Mock())
+    monkeypatch.setattr(run, "Home", Mock())
     for name in ("S1_KEY", "S1_SECRET"):
         monkeypatch.delenv(name, raising=False)
     home = Mock(config=config, folder=config.parent, settings=load(config))
-    missing_secrets.with_missing_secrets(home, UpOptions(folder=config.parent, admin="postgres"))
+    run.with_missing_secrets(home, UpOptions(folder=config.parent, admin="postgres"))
     said = "".join(capsys.readouterr())
     assert "going on without S1" in said
     assert "warning" not in said

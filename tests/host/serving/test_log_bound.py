@@ -14,7 +14,7 @@ from pydantic import ValidationError
 from tests.support.statuses import status_of
 from tests.support.storage.replay_inputs import MB16
 from tests.support.waiting import delay
-from threefold.host.serving import log_bound, log_bound_access
+from threefold.host.serving import log_bound
 from threefold.host.serving.log_bound import LogBound
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -148,18 +148,18 @@ async def test_frequent_scheduled_snapshots_cause_no_pause():
 
 
 async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeypatch, tmp_path):
-    monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 190 * 10**6)
+    monkeypatch.setattr(log_bound, "room_in_limits", lambda: 190 * 10**6)
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=SnapshotSection(max_memory="200MB")))
-    reason = await log_bound_access.SnapshotAccess(parts, ["touch", tmp_path / "started"], AsyncMock()).take()
+    reason = await log_bound.SnapshotAccess(parts, ["touch", tmp_path / "started"], AsyncMock()).take()
     assert "it needs 200 MB of memory" in reason
     assert not (tmp_path / "started").exists()
 
 
 async def test_a_generous_max_memory_prevents_no_snapshot(monkeypatch):
-    monkeypatch.setattr(log_bound_access, "room_in_limits", lambda: 700 * 10**6)
-    monkeypatch.setattr(log_bound_access, "run_at_low_priority", AsyncMock(return_value=""))
+    monkeypatch.setattr(log_bound, "room_in_limits", lambda: 700 * 10**6)
+    monkeypatch.setattr(log_bound, "run_at_low_priority", AsyncMock(return_value=""))
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=SnapshotSection(max_memory="1GB")))
-    assert await log_bound_access.SnapshotAccess(parts, [], AsyncMock()).take() == ""
+    assert await log_bound.SnapshotAccess(parts, [], AsyncMock()).take() == ""
 
 
 async def test_slow_snapshots_run_for_a_fifth_of_the_time():

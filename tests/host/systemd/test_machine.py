@@ -14,8 +14,8 @@ from tests.support.postgres.cluster import cluster
 from tests.support.service.command import threefold
 from tests.support.sites.protect_process import PASSPHRASE, until
 from threefold.host.systemd.backoff import back_off
-from threefold.host.up.leftovers import refuse_if_running
 from threefold.host.up.shutdown import names_folder
+from threefold.host.up.stack import refuse_if_running
 from threefold.host.up.up_lock import hold_up_lock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.machine.resources import compute_threads

@@ -11,7 +11,7 @@ from tests.support.sites.settings_text import load_good
 from threefold.cli.service import run
 from threefold.cli.service.options import RestartOptions
 from threefold.cli.store.new_key import _only_in_this_shell
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd import restart_check
 from threefold.host.systemd.system_services import system_services
 from threefold.host.systemd.system_settings import read_folder
@@ -32,7 +32,7 @@ replaces = "S3"
 def test_only_a_service_that_would_fail_prevents_the_restart(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     load_good(tmp_path)
     (units := tmp_path / "units").mkdir()
-    (service,) = system_services(read_folder(tmp_path), [Role.PROTECT], None)
+    (service,) = system_services(read_folder(tmp_path), [ProcessRole.PROTECT], None)
     for name, text in unit_files(service, Runtime(Path("/usr/bin/python3"), "root", tmp_path, "json")).items():
         (units / name).write_text(text)
     config = tmp_path / "threefold.toml"

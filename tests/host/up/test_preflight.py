@@ -11,8 +11,7 @@ import pytest
 
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.init.ports import port_problem
-from threefold.host.up.preflight import Listener, Obstacle, port_obstacles, refusal, running_obstacle
-from threefold.host.up.survey import obstacles
+from threefold.host.up.survey import Listener, StartObstacle, obstacles, port_obstacles, refusal, running_obstacle
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.home import Home
 
@@ -27,7 +26,7 @@ def home(tmp_path: Path) -> Home:
     return Home.at(tmp_path / "crm")
 
 
-def _own(found: list[Obstacle]) -> list[Obstacle]:
+def _own(found: list[StartObstacle]) -> list[StartObstacle]:
     """As root, PostgreSQL's user cannot reach the folder of pytest."""
     return [each for each in found if "user cannot reach" not in each.text]
 
@@ -110,10 +109,10 @@ def test_duplicate_and_invalid_addresses_are_reported() -> None:
 
 def test_one_error_lists_all_problems() -> None:
     assert refusal([]) is None
-    one = refusal([Obstacle("a is missing", "make a")])
+    one = refusal([StartObstacle("a is missing", "make a")])
     assert isinstance(one, BadInput)
     assert (one.message, one.hint) == ("a is missing", "make a")
-    both = refusal([Obstacle("a is missing", "make a"), *running_obstacle("/crm", ["S1 (process 7)"])])
+    both = refusal([StartObstacle("a is missing", "make a"), *running_obstacle("/crm", ["S1 (process 7)"])])
     assert isinstance(both, Refused)
     assert "1. a is missing\n  2. servers of /crm are already running: S1 (process 7)" in both.message
     assert "2. threefold down /crm" in both.hint

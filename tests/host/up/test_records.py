@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from threefold.host.init.create import create_home, random_ports
-from threefold.host.process_table import Role, roles_under_up
+from threefold.host.process_table import ProcessRole, roles_under_up
 from threefold.host.up.survey import obstacles
 from threefold.kernel.errors import BadInput
 from threefold.settings.home import Home
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.usefixtures("quick_passphrases")
 def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None:
     created = create_home(tmp_path / "crm", ports=random_ports())
     home = Home.at(created.folder)
-    assert {Role.RECORDS, Role.WATCH} <= set(roles_under_up(home))
+    assert {ProcessRole.RECORDS, ProcessRole.WATCH} <= set(roles_under_up(home))
     (home.folder / "secrets/records.token").unlink()
     with socket.create_server(("127.0.0.1", created.ports.records)):
         assert len(_records_obstacles(home)) == 2
@@ -29,7 +29,7 @@ def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None
             Home.at(home.folder)
         _remove(home, r"^records_token.*\n")
         old = Home.at(home.folder)
-        assert {Role.RECORDS, Role.WATCH}.isdisjoint(roles_under_up(old))
+        assert {ProcessRole.RECORDS, ProcessRole.WATCH}.isdisjoint(roles_under_up(old))
         assert _records_obstacles(old) == []
 
 

@@ -11,7 +11,7 @@ import pytest
 from tests.support.virtual_time import virtual_time
 from tests.support.waiting import forever
 from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillSchedule
-from threefold.host.process_table import JOBS, Job
+from threefold.host.process_table import JOBS, RegularJob
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.schedule import Schedule
 from threefold.kernel.clock import SystemClock
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.usefixtures("virtual_time")
 CLOCK = SystemClock()
 
 
-async def _run(file: Path, execute: Callable[[Job], Awaitable[str]], hours: float) -> list[str]:
+async def _run(file: Path, execute: Callable[[RegularJob], Awaitable[str]], hours: float) -> list[str]:
     """Returns the warnings."""
     warnings: list[str] = []
     schedule = Schedule(file, "crm", CLOCK, RestartCallbacks(warnings.append, lambda _: None))
@@ -37,7 +37,7 @@ async def _run(file: Path, execute: Callable[[Job], Awaitable[str]], hours: floa
 async def test_a_job_runs_once_a_day_whatever_the_restarts_and_a_missed_one_at_the_start(tmp_path: Path) -> None:
     ran: list[str] = []
 
-    async def execute(job: Job) -> str:
+    async def execute(job: RegularJob) -> str:
         ran.append(job.verb)
         if job.monthly:
             await forever()
@@ -57,7 +57,7 @@ async def test_a_failed_job_is_reported_and_repeated(tmp_path: Path) -> None:
     (tmp_path / "schedule.json").write_text('{"snapshot": "2020-01-01T00:00:00+00:00"}')
     times: list[datetime] = []
 
-    async def execute(job: Job) -> str:
+    async def execute(job: RegularJob) -> str:
         if job.verb == "snapshot":
             times.append(CLOCK.now())
             raise Unavailable("snapshot: no quorum", hint="start a store")
@@ -71,7 +71,7 @@ async def test_a_failed_job_is_reported_and_repeated(tmp_path: Path) -> None:
 async def test_an_unexpected_error_of_one_job_stops_no_job(tmp_path: Path) -> None:
     ran: list[str] = []
 
-    async def execute(job: Job) -> str:
+    async def execute(job: RegularJob) -> str:
         ran.append(job.verb)
         raise KeyError("due")
 
@@ -90,7 +90,7 @@ async def test_a_damaged_file_or_a_wrong_clock_delays_no_job(tmp_path: Path, tex
 async def test_the_first_drill_runs_in_the_first_night(tmp_path: Path) -> None:
     began, drills = CLOCK.now(), list[datetime]()
 
-    async def execute(job: Job) -> str:
+    async def execute(job: RegularJob) -> str:
         if job.verb == "drill run" and DrillSchedule(DrillSection().every).due(DrillHistory(), CLOCK.now()).run:
             drills.append(CLOCK.now())
         return "done"
@@ -106,7 +106,7 @@ async def test_the_scrub_is_monthly() -> None:
 
 
 async def test_a_corrected_clock_leaves_no_job_due_in_a_year(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def execute(_job: Job) -> str:
+    async def execute(_job: RegularJob) -> str:
         return "done"
 
     right_time = CLOCK.now

@@ -14,11 +14,10 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.waiting import run_ready_tasks, until
 from threefold.host.init.create import Ports, create_home
-from threefold.host.up import watchdog
+from threefold.host.up import restarts
 from threefold.host.up.processes import Child, start
-from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.restarts import TIMEOUT_S, RestartCallbacks, Watchdog
 from threefold.host.up.stack import Stack
-from threefold.host.up.watchdog import TIMEOUT_S, Watchdog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.settings.home import Home
@@ -105,7 +104,7 @@ async def test_a_process_without_messages_is_killed_only_while_it_is_suspended(t
         await checks.run(3 * _CHECKS_PER_TIMEOUT)
         assert warnings == []
         child.send(signal.SIGSTOP)
-        await until(lambda: watchdog._is_suspended(child.pid), "suspension")
+        await until(lambda: restarts._is_suspended(child.pid), "suspension")
         await checks.run(_CHECKS_PER_TIMEOUT + 1)
         assert len(warnings) == 1
         assert await child.ended() == -signal.SIGKILL
@@ -125,7 +124,7 @@ async def test_the_time_in_which_up_is_suspended_does_not_count(
 @pytest.mark.slow
 @pytest.mark.usefixtures("quick_passphrases")
 async def test_a_frozen_storage_server_is_restarted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watchdog, "TIMEOUT_S", 3.0)
+    monkeypatch.setattr(restarts, "TIMEOUT_S", 3.0)
     first = free_port(9)
     ports = Ports(first, (first + 1, first + 2, first + 3), *range(first + 4, first + 9))
     home = Home.at((await asyncio.to_thread(create_home, tmp_path / "crm", ports=ports)).folder)

@@ -22,7 +22,7 @@ from threefold.health.alerts.alerts_wiring import heartbeat_url
 from threefold.health.alerts.heartbeat import call_heartbeat
 from threefold.host.init.settings_change import set_receivers
 from threefold.host.init.unattended_choices import Unattended, from_options, with_receivers
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.folder_services import running_services
 from threefold.host.systemd.sudo import as_root
 from threefold.host.systemd.unit_folder import units_of
@@ -52,14 +52,14 @@ def apply_receivers(before: Settings, settings: Settings, chosen: Unattended, ou
     if _may_interrupt(settings, roles):
         return left
     lines = ["The services were restarted, and use the change."] if _restart(folder, output) else left
-    if "alerts" not in before.model_fields_set and Role.WATCH not in roles:
+    if "alerts" not in before.model_fields_set and ProcessRole.WATCH not in roles:
         lines += ["To also get alerts about mass changes:", install]
     return lines
 
 
-def _may_interrupt(settings: Settings, roles: set[Role]) -> bool:
+def _may_interrupt(settings: Settings, roles: set[ProcessRole]) -> bool:
     """Decide whether a restart can stop the application or its commits, so that the user has to choose its time."""
-    if roles & {Role.UP, Role.CRM, Role.STORES}:
+    if roles & {ProcessRole.UP, ProcessRole.CRM, ProcessRole.STORES}:
         return True
     has_bridge = settings.failover.without_quorum != "spool"
     return not has_bridge or bool(guard_files(settings).going_on(SystemClock().now()))

@@ -13,7 +13,7 @@ from typing import Any
 from threefold.cli.drill.options import ScheduleOptions
 from threefold.features.drill.reports.drill_schedule import DrillHistory, day_of
 from threefold.features.drill.reports_wiring import archive_of, schedule_of
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
@@ -100,7 +100,9 @@ def _change_settings(config: Path, changes: dict[str, str | date | None]) -> Set
 def _facts(settings: Settings, config: Path, history: DrillHistory) -> dict[str, Any]:
     rules, now = schedule_of(settings), SystemClock().now()
     due, overdue_at = rules.due(history, now), rules.overdue_at(history.passed_at)
-    timers = (unit for unit in installed_units(SYSTEM_UNITS) if unit.role is Role.DRILL and ".timer" in unit.name)
+    timers = (
+        unit for unit in installed_units(SYSTEM_UNITS) if unit.role is ProcessRole.DRILL and ".timer" in unit.name
+    )
     command = shlex.join(
         [str(lasting_python()), "-m", "threefold", "drill", "run", "--if-due", "-q", "-c", str(config)]
     )

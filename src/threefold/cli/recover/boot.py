@@ -14,8 +14,7 @@ from rich.markup import escape
 from threefold.cli.recover.options import RecoverOptions
 from threefold.features.failover.switch_host import why_no_primary_here
 from threefold.host.init.own_folders import own_parent
-from threefold.host.systemd.database_owner import run_by
-from threefold.host.systemd.database_service import controls, hand_over, port_of, starter_of
+from threefold.host.systemd.database_service import controls, hand_over, port_of, run_by, starter_of
 from threefold.host.systemd.database_starters import Starter, find_starters, rivals
 from threefold.host.systemd.sudo import command_as_root
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS

@@ -10,8 +10,7 @@ from rich.markup import escape
 
 from threefold.cli.service.options import InstallDatabaseOptions
 from threefold.cli.shared.common import execute
-from threefold.host.systemd.database_owner import run_by
-from threefold.host.systemd.database_service import hand_over, port_of, service_for
+from threefold.host.systemd.database_service import hand_over, port_of, run_by, service_for
 from threefold.host.systemd.database_starters import find_starters, rivals
 from threefold.host.systemd.sudo import become_root
 from threefold.kernel.clock import SystemClock

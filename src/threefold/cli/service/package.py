@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.install import remove_units, restart_in_turn
 from threefold.host.systemd.package_use import package_processes, package_units, unused_versions
 from threefold.host.systemd.systemctl import unit_states
@@ -83,10 +83,10 @@ def remove(home: Path) -> None:
     units = package_units(home)
     remove_units([unit.name for unit in units])
     _say(*(f"removed {unit.name}" for unit in units))
-    had_guard = any(unit.role is Role.GUARD for unit in units)
+    had_guard = any(unit.role is ProcessRole.GUARD for unit in units)
     if is_checked and had_guard and (found := package_removal.resumed_waits(units)):
         _refuse(home, found)
-    if any(unit.role is Role.PROTECT for unit in units):
+    if any(unit.role is ProcessRole.PROTECT for unit in units):
         _say("warning: Threefold's replication slot can fill the primary's disk")
         _say("hint: unless another machine uses it, drop it with pg_drop_replication_slot()")
 

@@ -22,7 +22,7 @@ from threefold.cli.shared.find_settings import system_files
 from threefold.host.init.existing_primary import active_primary, configured_primary
 from threefold.host.init.known_systems import noted_systems, was_released
 from threefold.host.init.primary_steps import released_names
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.account import find_account
 from threefold.host.systemd.package_use import other_units, package_processes, package_units
 from threefold.host.systemd.unit_folder import InstalledUnit
@@ -37,7 +37,7 @@ from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.system_files import is_crm_only
 
-_AWAITED_ROLES: Final = frozenset({Role.PROTECT, Role.FILES, Role.GUARD, Role.STORES})
+_AWAITED_ROLES: Final = frozenset({ProcessRole.PROTECT, ProcessRole.FILES, ProcessRole.GUARD, ProcessRole.STORES})
 _STORES_TIMEOUT_S: Final = 5.0
 _CHILD_TIMEOUT_S: Final = 90.0
 # A RESET would leave a value of postgresql.conf in force.
@@ -116,9 +116,9 @@ def _unit_obstacles(home: Path, units: Sequence[InstalledUnit]) -> Iterator[Refu
     """List the units that hold data which others use. The removal deletes all other units of Threefold."""
     for unit in units:
         hint = f"if it is no longer needed:\n  sudo threefold service uninstall {unit.system}"
-        if unit.role is Role.STORAGE:
+        if unit.role is ProcessRole.STORAGE:
             yield Refused(f"{unit.name} is a store, for which commits may wait", hint=f"{hint} --role storage")
-        elif unit.role is Role.UP:
+        elif unit.role is ProcessRole.UP:
             yield Refused(f"{unit.name} runs a database", hint=hint)
     for name in other_units(home):
         yield Refused(

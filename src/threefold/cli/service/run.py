@@ -7,29 +7,27 @@ from pathlib import Path
 
 from rich.table import Table
 
-from threefold.cli.service.folder import folder_named, install_folder
-from threefold.cli.service.install import install_services
+from threefold.cli.service.install import folder_named, install_folder, install_services
 from threefold.cli.service.options import (
     InstallOptions,
     InstallStorageOptions,
-    ListOptions,
+    ListUnitsOptions,
     RestartOptions,
     UninstallOptions,
 )
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems, system_file
 from threefold.cli.shared.past_folder import refuse_past
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.install import refuse_name_of_another, remove_units, restart_in_turn
 from threefold.host.systemd.restart_check import refuse_unusable_settings
-from threefold.host.systemd.roles import is_bridge, parse_roles
-from threefold.host.systemd.storage_service import storage_service
 from threefold.host.systemd.sudo import become_root
-from threefold.host.systemd.system_services import shared_services, system_services
+from threefold.host.systemd.system_services import shared_services, storage_service, system_services
 from threefold.host.systemd.system_settings import read_system
 from threefold.host.systemd.systemctl import unit_states
 from threefold.host.systemd.take_over import up_to_replace
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
+from threefold.host.systemd.units import is_bridge, parse_roles
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
@@ -107,33 +105,33 @@ def restart(given: RestartOptions) -> None:
 def uninstall(given: UninstallOptions) -> None:
     _require_one(given.name, given.every, "uninstall")
     output, name = given.output, _system_named(given.name)
-    roles = parse_roles(given.role) or [each for each in Role if given.name or each is not Role.STORAGE]
+    roles = parse_roles(given.role) or [each for each in ProcessRole if given.name or each is not ProcessRole.STORAGE]
     installed = [unit for unit in installed_units(SYSTEM_UNITS) if unit.role in roles]
     units = [unit for unit in installed if given.every or unit.system == name]
     names, removed_roles = [unit.name for unit in units], {unit.role for unit in units}
     if units and not given.dry_run:
         become_root()
         remove_units(names)
-    if Role.PROTECT in removed_roles:
+    if ProcessRole.PROTECT in removed_roles:
         output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
         if (folder := units[0].folder) and name and (folder / local_files.SETTINGS).exists():
             output.warn(f"to reset it: threefold down {shlex.quote(str(folder))} --release")
         output.warn("if Patroni or CloudNativePG manages it, reset it there, and remove the catch-up hook")
-    if Role.GUARD in removed_roles and Role.UP not in removed_roles:
+    if ProcessRole.GUARD in removed_roles and ProcessRole.UP not in removed_roles:
         output.warn("without the guard, max_wait does not limit the wait of commits")
-    if Role.FILES in removed_roles:
+    if ProcessRole.FILES in removed_roles:
         output.warn("commits wait until the files agent runs, or its name is removed from synchronous_standby_names")
-    if Role.STANDBY in removed_roles:
+    if ProcessRole.STANDBY in removed_roles:
         output.warn("a PostgreSQL that the services started keeps running, but does not start after a reboot")
     for unit in installed:
-        if given.name and unit.system is None and Role.STORAGE not in removed_roles:
+        if given.name and unit.system is None and ProcessRole.STORAGE not in removed_roles:
             output.warn(f"{unit.name} serves {name} until you remove {name}.toml and reload that unit")
     lines = [f"{'would remove' if given.dry_run else 'removed'} {each}" for each in names]
     empty = "No such unit is installed. See:  threefold service list"
     output.result({"removed": names, "dry_run": given.dry_run}, *(lines or [empty]))
 
 
-def list_units(given: ListOptions) -> None:
+def list_units(given: ListUnitsOptions) -> None:
     units = installed_units(SYSTEM_UNITS)
     states = unit_states([unit.name for unit in units])
     table, rows = Table("unit", "state", "restarts", box=None, pad_edge=False), []

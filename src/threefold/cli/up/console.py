@@ -11,7 +11,7 @@ from threefold.cli.shared.output import Output
 from threefold.features.console.access_links import LOCK, ConsoleRole, Links, last_url, note_url
 from threefold.host.init.create import free_ports
 from threefold.host.init.ports import port_problem
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
@@ -42,7 +42,7 @@ class UpConsole:
 
     async def start(self) -> None:
         """Does not wait for the console. Does nothing if it was started."""
-        if Role.CONSOLE in self._stack.children:
+        if ProcessRole.CONSOLE in self._stack.children:
             return
         with suppress(OSError):
             if not is_locked(self._folder / LOCK):
@@ -65,7 +65,7 @@ class UpConsole:
 
     async def _facts(self) -> dict[str, str | None]:
         """Return the JSON fields. ``url`` is None if the console does not listen, and the links are None in a log."""
-        clock, child = SystemClock(), self._stack.children.get(Role.CONSOLE)  # None: a service runs it
+        clock, child = SystemClock(), self._stack.children.get(ProcessRole.CONSOLE)  # None: a service runs it
         deadline = clock.monotonic() + _START_TIMEOUT_S
         while not last_url(self._folder) and child and child.running and clock.monotonic() < deadline:
             await clock.sleep(_POLL_S)

@@ -1,7 +1,8 @@
-"""Runs the steps of `threefold up` (host/up) in the foreground, and shows them on the terminal."""
+"""Runs the steps of `threefold up` (host/up) in the foreground, with the terminal for their notes and questions."""
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
@@ -12,42 +13,45 @@ from rich.markup import escape
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
-from threefold.cli.up.check_findings import CheckFindings
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.log_printer import LogPrinter, append_to_log
 from threefold.cli.up.news import News
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.question import answer_to, may_ask
 from threefold.cli.up.resident import report_hand_over
-from threefold.cli.up.services import Installer
 from threefold.cli.up.shrink import Shrinker
-from threefold.cli.up.start_report import existing_report, own_report, quoted, stores_report
+from threefold.cli.up.start_report import CheckFindings, existing_report, own_report, quoted, stores_report
 from threefold.cli.up.stopped import stop_report
 from threefold.health.rules.cause_words import plain
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
 from threefold.host.up.existing_steps import ExistingPrimaryState, ExistingPrimarySteps, create_lost_store
 from threefold.host.up.flow import UpRequest, bring_up, guard_duty, run_with_guard
 from threefold.host.up.own_steps import OwnPrimaryState, OwnPrimarySteps
-from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.restarts import RestartCallbacks, with_hint
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
+from threefold.kernel.process.child_process import python_command, start_child
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.no_credentials import credential_warnings
 
 _TAKE_OVER_QUESTION: Final = "Type 'take over' to make this database production, or press Enter to leave it: "
 
+_POLL_S: Final = 0.5
+_SERVICES_QUESTION: Final = "Install the services now, so that Threefold survives a reboot? [Y/n] "
 
-def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> Installer:
+
+def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> ServiceOffer:
     """Run the folder's servers until `up` ends. Returns the installation of the services, which may still run."""
     output = given.output
     terminal = UpTerminal(output, installs=given.service)
-    installer = Installer(home, output, requested=given.service)
+    installer = ServiceOffer(home, output, requested=given.service)
     flow = partial(bring_up, reports=terminal.reports, new_store=given.new_store, offer_services=installer.offer)
     existing = None
     if home.owns_primary and not given.stores_only:
@@ -179,3 +183,41 @@ class UpTerminal:
     async def report_own(self, stack: Stack, state: OwnPrimaryState) -> None:
         console = await UpConsole(stack, self._output).access()
         own_report(stack, state, console, self._output, installs=self._installs)
+
+
+class ServiceOffer:
+    """Runs `threefold service install` beside `up`. That command ends `up` when the services protect."""
+
+    def __init__(self, home: Home, output: Output, *, requested: bool) -> None:
+        """Prepare `threefold service install` for the folder. ``requested`` says that --service was given."""
+        self._arguments = ["service", "install", str(home.folder), *output.options]
+        self._output = output
+        self._requested = requested
+        self._process: subprocess.Popen[bytes] | None = None
+
+    async def offer(self, items: Sequence[SetupItem]) -> None:
+        """Install if that was requested, or if the person at the terminal agrees. A failure leaves `up` running."""
+        is_missing = any(item.key == "reboot" and item.done is False for item in items)
+        if not (self._requested or (is_missing and await self._agrees())):
+            return
+        if not systemd_runs():
+            self._output.warn("--service needs systemd, which does not run here, so `threefold up` keeps running")
+            return
+        try:
+            as_root(self._arguments)  # raises unless the command can become root, after it has kept our variables
+            self._process = start_child(python_command("threefold", *self._arguments, flags=["-P"]))
+        except (ThreefoldError, OSError) as error:
+            self._output.warn(with_hint(error))
+            return
+        while self._process.poll() is None:
+            await SystemClock().sleep(_POLL_S)
+        self._process = None
+        self._output.warn("the services have not taken over, so `threefold up` keeps running")
+
+    def wait(self) -> int | None:
+        """After the end of `up`: wait for the installation, and return its exit code. None if none runs."""
+        return self._process.wait() if self._process else None
+
+    async def _agrees(self) -> bool:
+        """Offer the installation to the person at the terminal, if there is one and systemd runs."""
+        return systemd_runs() and may_ask(self._output) and await answer_to(_SERVICES_QUESTION) in {"", "y", "yes"}

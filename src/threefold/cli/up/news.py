@@ -33,7 +33,7 @@ _REPEAT_AFTER_S: Final = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Message:
+class NewsLine:
     """A line for the terminal."""
 
     text: str
@@ -49,7 +49,7 @@ class News:
     _in_outage: bool = False
     _said_at: dict[str, float] = field(default_factory=dict)
 
-    def of(self, process: str, line: str, now: float) -> Message | None:
+    def of(self, process: str, line: str, now: float) -> NewsLine | None:
         """Return the message for a line, or None if it belongs only in the log. ``now`` is a monotonic time."""
         record = _RECORD.fullmatch(line)
         if record is None:
@@ -58,36 +58,36 @@ class News:
         event, fields = record["event"], _fields(record["fields"])
         if event in state_events.ALL:  # a second site's agent logs the same ones
             change = self._change_of_state(event, fields) if process == "protect" else None
-            return Message(f"{record['time']} {plain(change.text)}", change.is_fault) if change else None
+            return NewsLine(f"{record['time']} {plain(change.text)}", change.is_fault) if change else None
         ends_process = "exit_code" in fields  # the supervisor reports that
         if record["level"] in {"debug", "info"} or ends_process:
             return None
         said_otherwise = _OF_AN_OUTAGE if self._has_worked else _OF_THE_START
         return None if said_otherwise.search(line) else self._once(event, fields, now)
 
-    def _change_of_state(self, event: str, fields: dict[str, str]) -> Message | None:
+    def _change_of_state(self, event: str, fields: dict[str, str]) -> NewsLine | None:
         """Word a state event. That the protection works is news only after an outage."""
         store, reason = fields.get("store", ""), fields.get("reason", "")
         if event == state_events.ERASED:
-            return Message(f"{reason}\nhint: {fields.get('hint', '')}")
+            return NewsLine(f"{reason}\nhint: {fields.get('hint', '')}")
         if event == state_events.STORE_FAILED:
-            return Message(f"store {store} is unavailable ({reason})")
+            return NewsLine(f"store {store} is unavailable ({reason})")
         if event == state_events.STORE_RETURNED:
-            return Message(f"store {store} is available again", is_fault=False)
+            return NewsLine(f"store {store} is available again", is_fault=False)
         if event == state_events.NOT_YET and self._has_worked and not self._in_outage:  # the server was restarted
             event = state_events.INTERRUPTED
         if event in state_events.OUTAGES:
             is_first = not self._in_outage
             self._in_outage = True
-            return Message(f"{event}: {reason}\nhint: threefold status" if is_first else event)
+            return NewsLine(f"{event}: {reason}\nhint: threefold status" if is_first else event)
         if event != state_events.WORKS:
             return None
-        message = Message(f"{event} again", is_fault=False) if self._in_outage else None
+        message = NewsLine(f"{event} again", is_fault=False) if self._in_outage else None
         self._has_worked = True
         self._in_outage = False
         return message
 
-    def _once(self, event: str, fields: dict[str, str], now: float) -> Message | None:
+    def _once(self, event: str, fields: dict[str, str], now: float) -> NewsLine | None:
         """Word a warning, unless a server has given the same one within the last hour."""
         subjects = ", ".join(fields[name] for name in _SUBJECTS if fields.get(name))
         reasons = [fields[name] for name in _REASONS if fields.get(name)]
@@ -99,7 +99,7 @@ class News:
         if is_known or text in self._said_at:
             return None
         self._said_at[text] = now
-        return Message(plain(text))
+        return NewsLine(plain(text))
 
 
 def _first_sentence(warning: str) -> str:

@@ -1,8 +1,12 @@
-"""Takes a snapshot when the log would take too long to replay, as a task of the DRaaS server ([snapshot] max_replay).
+"""Takes snapshots between the regular ones, as tasks of the DRaaS server.
 
-The leader has the end of the log in memory. Some minutes after it has begun to lead, it reads the snapshots and the
-last drill's rates, and remembers the position at which the log exceeds the limit. It reads them again at that position,
-and hourly while the log grows, so an idle system sends no request. recover/estimate/replay_limit.py has the rules.
+`LogBound` takes one when the log would take too long to replay ([snapshot] max_replay). The leader has the end of the
+log in memory. Some minutes after it has begun to lead, it reads the snapshots and the last drill's rates, and remembers
+the position at which the log exceeds the limit. It reads them again at that position, and hourly while the log grows,
+so an idle system sends no request. recover/estimate/replay_limit.py has the rules.
+
+`DatabaseHealer` takes one when the stores have lost data of the newest snapshot. The command sends what the stores
+lack, and then records that the database can be recovered again.
 
 `threefold snapshot` runs as a child process at low priority, so that it does not delay commits.
 """
@@ -10,20 +14,28 @@ and hourly while the log grows, so an idle system sends no request. recover/esti
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
+from math import inf
 from typing import Final
 
-from threefold.host.serving.log_bound_access import SnapshotAccess
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.machine.resources import room_in_limits
+from threefold.kernel.machine.snapshot_memory import USUAL_BYTES
 from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso
 from threefold.kernel.process.start_order import after_starts
-from threefold.kernel.report import Report
+from threefold.kernel.report import Report, log_event
+from threefold.protect.leader.snapshot_process import run_at_low_priority, snapshot_is_running
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
+from threefold.protect.reports.lost_data import DATABASE, read_integrity
+from threefold.protect.reports.lost_data_signal import keep_healed
 from threefold.recover.estimate.current_estimate import snapshots_of
+from threefold.recover.estimate.estimate import Rates
 from threefold.recover.estimate.replay_limit import (
     SnapshotAttempt,
     after_long_logs,
@@ -33,12 +45,57 @@ from threefold.recover.estimate.replay_limit import (
     recent,
 )
 from threefold.recover.plan.replay_plan import segment_begin
+from threefold.settings.components import Components, active_site_reader
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Summary
+
+_UNLIMITED_BYTES: Final = USUAL_BYTES + 100 * 10**6  # with the lists of a database of about 60 GB
+_MAX_NEEDED_BYTES: Final = 400 * 10**6  # a generous max_memory does not make a snapshot need more
 
 _MAX_POLL_S: Final = 30.0  # of the leader's status in memory
 _MAX_FIRST_WAIT_S: Final = 300.0  # a take-over or a switch finishes first
 _RETRY: Final = timedelta(minutes=5)  # after the stores have not answered, or another snapshot was running
 _REFRESH: Final = timedelta(hours=1)  # a drill may have measured another rate
 _REFRESH_BYTES: Final = 16 * 2**20  # a log that has grown less counts as idle
+
+_LEADER_POLL_S: Final = 2.0  # of the leader's status in memory
+_MIN_PAUSE_S: Final = 300.0  # after a snapshot that has not healed the loss
+_MAX_PAUSE_S: Final = 86_400.0  # some losses no snapshot heals, such as an unreadable log
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotAccess:
+    """Reads and takes the snapshots of one system.
+
+    ``command`` takes one, and prints JSON. ``measured_rates`` reads those of the last passed drill.
+    """
+
+    parts: Components
+    command: Sequence[str]
+    measured_rates: Callable[[], Awaitable[Rates]]
+
+    async def read(self) -> tuple[Sequence[Summary], Rates]:
+        """Read the snapshots, and the rates of the last passed drill. Raises ThreefoldError."""
+        parts = self.parts
+        catalogue = await Vault(parts.stores, parts.keyring, parts.clock).catalogue()
+        return catalogue.summaries, await self.measured_rates()
+
+    async def is_running(self) -> bool:
+        """Ask the primary whether any process takes a snapshot. One that reads a standby is connected to it too."""
+        with suppress(ThreefoldError):  # an attempt then reports the error
+            if primary := (await active_site_reader(self.parts)()).primary:
+                return await snapshot_is_running(primary.dsn)
+        return False
+
+    async def take(self) -> str:
+        """Take a snapshot. Returns why it failed, or an empty text.
+
+        In a container, a snapshot that exceeds the memory limit can end the DRaaS server too, and commits would wait.
+        """
+        needed = min(self.parts.settings.snapshot.max_memory or _UNLIMITED_BYTES, _MAX_NEEDED_BYTES)
+        if (room := room_in_limits()) < needed:
+            return f"it needs {size(needed)} of memory, and the server's limit leaves {size(room)}"
+        return await run_at_low_priority(self.command)
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,3 +200,55 @@ class LogBound:
             self._report(event, level="warning", reason=reason, hint="threefold snapshot")
         else:
             self._report("snapshot taken for max_replay")
+
+
+class DatabaseHealer:
+    """The task of one system. The systems of a process share ``turn``, so they take one snapshot at a time."""
+
+    def __init__(self, feed: LeaderFeed, access: SnapshotAccess, turn: asyncio.Lock) -> None:
+        """Prepare the task without sending a request."""
+        self._feed = feed
+        self._access = access
+        self._turn = turn
+        self._parts = access.parts
+        self._not_before = -inf
+        self._pause_s = _MIN_PAUSE_S
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        await after_starts(self._parts.clock)
+        await keep_healed(DATABASE, self._attempt, self._position, self._parts.keyring, self._parts.clock)
+
+    def _position(self) -> int:
+        """Return the end of the log if this process leads and streams, and otherwise 0."""
+        status = self._feed.status if self._feed.leads(self._parts.clock.monotonic()) else None
+        return status.settled if status and status.state == "streaming" else 0
+
+    async def _attempt(self) -> bool:
+        """Wait until this process leads, and take a snapshot if one is needed. Returns whether none was."""
+        parts = self._parts
+        while not self._position():
+            await parts.clock.sleep(_LEADER_POLL_S)
+        try:
+            loss = (await read_integrity(parts.stores, parts.keyring)).of(DATABASE).current
+        except Unavailable:  # the monitoring reports the stores
+            return False
+        if not loss:
+            self._not_before = -inf
+            self._pause_s = _MIN_PAUSE_S
+            return True
+        async with self._turn:
+            if parts.clock.monotonic() >= self._not_before and not await self._access.is_running():
+                await self._take(loss)
+        return False
+
+    async def _take(self, loss: str) -> None:
+        """Take one snapshot, and log why."""
+        log_event("taking a snapshot to replace lost data", level="warning", reason=loss)
+        if reason := await self._access.take():
+            log_event(
+                "the snapshot to replace lost data failed", level="error", reason=reason, hint="threefold snapshot"
+            )
+        self._not_before = self._parts.clock.monotonic() + self._pause_s
+        if not reason:
+            self._pause_s = min(2 * self._pause_s, _MAX_PAUSE_S)

@@ -13,7 +13,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.units import Runtime, Service
 from threefold.kernel.disk.variables_file import read_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -90,7 +90,9 @@ def run_threefold(runtime: Runtime, account: ServerAccount, *arguments: str) -> 
 def run_trial(services: Sequence[Service], runtime: Runtime, *arguments: str) -> str:
     """Run trial.py with the user and the variables of the service that protects. Returns why it failed, or ""."""
     service = next(
-        each for each in services if each.name.startswith((f"threefold-{Role.PROTECT}@", f"threefold-{Role.UP}@"))
+        each
+        for each in services
+        if each.name.startswith((f"threefold-{ProcessRole.PROTECT}@", f"threefold-{ProcessRole.UP}@"))
     )
     variables = {"HOME": str(Path(f"~{runtime.user}").expanduser()), **service.environment}
     for file in service.environment_files:

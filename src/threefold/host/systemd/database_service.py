@@ -4,7 +4,8 @@ systemd cannot adopt a running process, so the server is restarted once. The uni
 any step fails, the changes are taken back, and a server that was running is started again as before.
 
 A unit or a Debian cluster that already has the data folder is used. Otherwise the server becomes a new cluster
-(database_cluster.py), or where that is impossible, gets a unit of its own.
+(database_cluster.py), or where that is impossible, gets a unit of its own. A server that Threefold itself starts
+(`run_by`) needs no service.
 """
 
 from __future__ import annotations
@@ -20,16 +21,17 @@ from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd import database_cluster
 from threefold.host.systemd.database_cluster import write_undoably
 from threefold.host.systemd.database_starters import Starter, find_starters, rivals
 from threefold.host.systemd.database_unit import DatabaseUnit, SocketFolder
-from threefold.host.systemd.roles import service_name
 from threefold.host.systemd.systemctl import systemctl
-from threefold.host.systemd.unit_folder import SYSTEM_UNITS
+from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.host.systemd.units import service_name
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import lasting_path, systemd_runs
@@ -40,6 +42,7 @@ from threefold.postgres.server.process import Server
 from threefold.recover.folder.lasting_place import temporary_parent
 from threefold.recover.machine.clusters import Cluster
 from threefold.recover.postgresql_conf import effective
+from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
 
 _ALL_CLUSTERS: Final = "postgresql.service"
@@ -251,11 +254,14 @@ def _exists(name: str) -> bool:
 
 def _commit_services(settings: Settings) -> list[str]:
     """The services that commits can wait for. systemd ignores the order for those that are not installed."""
-    names = [service_name(Role.PROTECT, None)]
+    names = [service_name(ProcessRole.PROTECT, None)]
     with suppress(ThreefoldError):  # no service can have such a name
         system = settings.system.name
-        names += [service_name(role, system) for role in (Role.PROTECT, Role.GUARD, Role.FILES, Role.STORES)]
-        names += [service_name(Role.STORES, system, store.name) for store in settings.store]
+        names += [
+            service_name(role, system)
+            for role in (ProcessRole.PROTECT, ProcessRole.GUARD, ProcessRole.FILES, ProcessRole.STORES)
+        ]
+        names += [service_name(ProcessRole.STORES, system, store.name) for store in settings.store]
     return [f"{name}.service" for name in names]
 
 
@@ -265,3 +271,15 @@ def _socket_folders(data_dir: Path) -> Iterator[SocketFolder]:
         if folder.is_dir() and temporary_parent(folder) not in {None, folder} and not folder.is_relative_to(data_dir):
             found = folder.stat()
             yield SocketFolder(folder, stat.S_IMODE(found.st_mode), found.st_uid, found.st_gid)
+
+
+def run_by(settings: Settings, folder: Path) -> Literal["up", "standby"] | None:
+    """The command that starts this folder's server. The primary's site has a standby agent only for a fail-back."""
+    units = installed_units(SYSTEM_UNITS)
+    has_agent = any(unit.role is ProcessRole.STANDBY and unit.system == settings.system.name for unit in units)
+    folders = (settings.recovery.data_dir, settings.system.data_dir if has_agent else None)
+    sites = [settings.path(each).resolve() for each in folders if each]
+    is_primary_folder = folder.resolve() == (settings.folder / local_files.PRIMARY).resolve()
+    if is_primary_folder and ownership_of(settings).owns_primary:
+        return "up"
+    return "standby" if settings.recovery.standby == "warm" and folder.resolve() in sites else None

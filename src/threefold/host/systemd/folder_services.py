@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.systemctl import unit_states
 from threefold.host.systemd.unit_folder import units_of
 from threefold.kernel import local_files
@@ -32,7 +32,11 @@ def running_services(folder: Path) -> list[str]:
     units = [unit for unit in units_of(folder) if unit.is_server]
     states = unit_states([unit.name for unit in units])
     active = [unit for unit in units if states[unit.name].runs]
-    return [unit.name for unit in active] if any(unit.role in {Role.PROTECT, Role.UP} for unit in active) else []
+    return (
+        [unit.name for unit in active]
+        if any(unit.role in {ProcessRole.PROTECT, ProcessRole.UP} for unit in active)
+        else []
+    )
 
 
 def stopped_services(folder: Path) -> list[str]:

@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import PROCESSES, RestartStage, Role
+from threefold.host.process_table import PROCESSES, ProcessRole, RestartStage
 from threefold.host.systemd import account as accounts
-from threefold.host.systemd.roles import parse_unit
 from threefold.host.systemd.system_settings import SystemSettings
 from threefold.host.systemd.systemctl import systemctl, unit_states
 from threefold.host.systemd.unit_folder import (
@@ -23,7 +22,7 @@ from threefold.host.systemd.unit_folder import (
     replaced_units,
     write_unit,
 )
-from threefold.host.systemd.units import Runtime, Service, unit_files
+from threefold.host.systemd.units import Runtime, Service, parse_unit, unit_files
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
@@ -62,7 +61,11 @@ def plan_installation(
 
 def obsolete_units(home: Home, unit_dir: Path) -> list[str]:
     """Find the units that cannot start, because the last local store or set of files has left the settings."""
-    gone = [role for role, need in ((Role.STORES, home.local_stores), (Role.FILES, home.settings.files)) if not need]
+    gone = [
+        role
+        for role, need in ((ProcessRole.STORES, home.local_stores), (ProcessRole.FILES, home.settings.files))
+        if not need
+    ]
     return [
         unit.name
         for unit in installed_units(unit_dir)
@@ -182,7 +185,7 @@ def remove_units(units: Sequence[str]) -> None:
     if not units:
         return
     if systemd_runs():
-        stores = [unit for unit in units if unit.startswith(f"threefold-{Role.STORES}")]
+        stores = [unit for unit in units if unit.startswith(f"threefold-{ProcessRole.STORES}")]
         others = [unit for unit in units if unit not in stores]
         for group in filter(None, (others, stores)):  # the last changes need the stores
             systemctl("stop", *group)

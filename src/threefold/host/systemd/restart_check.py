@@ -12,7 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.account import check_reads, find_account
 from threefold.host.systemd.system_settings import is_override
 from threefold.host.systemd.systemctl import systemctl
@@ -28,7 +28,14 @@ from threefold.settings.components import primary_of, store_configs
 from threefold.settings.master_keys import keyring_from, opener_of_environment
 from threefold.settings.sections.sections import Settings, load
 
-_NEED_STORES: Final = {Role.PROTECT, Role.UP, Role.FILES, Role.WATCH, Role.STANDBY, Role.SENTINEL}
+_NEED_STORES: Final = {
+    ProcessRole.PROTECT,
+    ProcessRole.UP,
+    ProcessRole.FILES,
+    ProcessRole.WATCH,
+    ProcessRole.STANDBY,
+    ProcessRole.SENTINEL,
+}
 # The lines of a unit that can give it a variable, a file or other settings.
 _SOURCE: Final = re.compile(r"^\s*((?:\w*Environment|\w*Credential|Exec|Bind|Root|Mount|PAM)\w*\s*=.*\S)", re.MULTILINE)
 _RIGHTS: Final = re.compile(r"^\s*((?:User|Group|SupplementaryGroups|AmbientCapabilities)\s*=.*\S)", re.MULTILINE)
@@ -86,7 +93,7 @@ def _read_as_at_start(config: Path, unit: InstalledUnit) -> None:
     store_configs(settings)
     if account := _plain_account(unit):
         check_reads([config, *_key_files(settings)], account)
-    if unit.role is Role.PROTECT:
+    if unit.role is ProcessRole.PROTECT:
         primary_of(settings)
         if opener_of_environment() is None:
             keyring_from(settings)

@@ -1,9 +1,12 @@
-"""Derives the services of a system from host/process_table.py, and adds what each reads and writes."""
+"""Derives the services from host/process_table.py, and adds what each reads and writes.
+
+Those of a system follow from its settings, and that of a storage server from its options.
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import timedelta
@@ -11,18 +14,28 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import JOBS, PROCESSES, Hosting, Job, Role, RunBy, needed_roles, warm_standby_folder
-from threefold.host.systemd.roles import service_name
+from threefold.health.requirements.files_survey import survey
+from threefold.host.process_table import (
+    JOBS,
+    PROCESSES,
+    Hosting,
+    ProcessRole,
+    RegularJob,
+    RunBy,
+    needed_roles,
+    warm_standby_folder,
+)
 from threefold.host.systemd.system_settings import VARIABLES_FILE, SystemSettings, check_shared_environment
-from threefold.host.systemd.units import STORE_PORT, Schedule, Service
-from threefold.host.systemd.watches import wanted_watches
+from threefold.host.systemd.units import STORE_PORT, Service, Timer, service_name
 from threefold.host.up.file_agents import agent_names, local_agents, local_paths
 from threefold.host.up.up_lock import AS_SERVICE, OWN_GUARD
 from threefold.kernel import local_files
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.installation import require_crm
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
+from threefold.protect.files.watching.watch_limit import advised_watches
 from threefold.protect.guard.guard_wiring import guard_folder
 from threefold.protect.leader.site_paths import data_dir_of
 from threefold.settings.components import site_of
@@ -32,15 +45,20 @@ from threefold.settings.file_paths import files_folder, folders_written_at
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings, Site
 from threefold.settings.sections.web_sections import ConsoleSection
+from threefold.storage.server.access_key_file import from_file
+from threefold.storage.server.server_process import ServeConfig, tls_context
 from threefold.storage.stores.environment import EXPECTED_IDENTITY
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 CONSOLE_FOLDER: Final = "THREEFOLD_CONSOLE__FOLDER"
 _SOCKET_DIRS: Final = (Path("/run/postgresql"), Path("/tmp"))  # noqa: S108 - Debian's default and PostgreSQL's own
 
+_MIN_WATCHES: Final = 2**20  # a new set has no folders yet; this is enough for 150,000 attachments of Zammad
+_COUNT_S: Final = 5.0
+
 
 def system_services(
-    system: SystemSettings, roles: Sequence[Role], site: str | None, agent: str | None = None
+    system: SystemSettings, roles: Sequence[ProcessRole], site: str | None, agent: str | None = None
 ) -> list[Service]:
     """One service for each role; without ``roles``, for those that the settings imply. Raises BadInput.
 
@@ -49,7 +67,7 @@ def system_services(
     services = []
     for role in _roles(system, roles, agent):
         service = _service(system, role, site, agent)
-        services += _each_store(service, system) if role is Role.STORES and system.in_folder else [service]
+        services += _each_store(service, system) if role is ProcessRole.STORES and system.in_folder else [service]
     return [_reading_variables(each, system) for each in services] if system.in_folder else services
 
 
@@ -62,25 +80,25 @@ def _reading_variables(service: Service, system: SystemSettings) -> Service:
     return replace(service, environment=environment, reads=reads)
 
 
-def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
+def shared_services(systems: Sequence[SystemSettings], roles: Sequence[ProcessRole], site: str | None) -> list[Service]:
     """The services of all systems, with one process for each role that can serve them all. Raises BadInput."""
     services = []
     protected = [system for system in systems if isinstance(system.settings, Settings)]
-    for role in Role:
-        concerned = protected if protected and role is not Role.CRM else systems
+    for role in ProcessRole:
+        concerned = protected if protected and role is not ProcessRole.CRM else systems
         each = [_service(system, role, site) for system in concerned if role in _roles(system, roles)]
         if each and PROCESSES[role].serves_all:
             check_shared_environment(systems)
-            merge = _merge_consoles if role is Role.CONSOLE else partial(_merge, role)
+            merge = _merge_consoles if role is ProcessRole.CONSOLE else partial(_merge, role)
             each = [merge(each, systems[0].file.parent)]
         services += each
     return services
 
 
-def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = None) -> list[Role]:
+def _roles(system: SystemSettings, chosen: Sequence[ProcessRole], agent: str | None = None) -> list[ProcessRole]:
     settings = system.settings
     if not isinstance(settings, Settings):
-        return list(chosen or [Role.CRM])
+        return list(chosen or [ProcessRole.CRM])
     ownership = ownership_of(settings)
     owns_primary = system.in_folder and ownership.owns_primary
     # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
@@ -93,16 +111,16 @@ def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = N
         has_files_agent=bool(local_agents(settings, [agent] if agent else [])),
     )
     roles = set(chosen or needed_roles(host))
-    if Role.PROTECT in roles and warm_standby_folder(settings) and not owns_primary:
-        roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
+    if ProcessRole.PROTECT in roles and warm_standby_folder(settings) and not owns_primary:
+        roles.add(ProcessRole.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
     return [role for role in PROCESSES if role in roles]
 
 
-def _service(system: SystemSettings, role: Role, site: str | None, agent: str | None = None) -> Service:
-    if role is Role.STORAGE:
+def _service(system: SystemSettings, role: ProcessRole, site: str | None, agent: str | None = None) -> Service:
+    if role is ProcessRole.STORAGE:
         raise BadInput("a storage server belongs to no system", hint="see threefold service install-storage --help")
     process = PROCESSES[role]
-    site_option = ("--site", site) if site and role in {Role.STANDBY, Role.SENTINEL} else ()
+    site_option = ("--site", site) if site and role in {ProcessRole.STANDBY, ProcessRole.SENTINEL} else ()
     service = Service(
         name=service_name(role, system.name),
         description=f"Threefold {process.description} ({system.name})",
@@ -113,24 +131,24 @@ def _service(system: SystemSettings, role: Role, site: str | None, agent: str | 
         schedule=_schedule(JOBS[role]) if role in JOBS else None,
     )
     settings = system.settings
-    if role is Role.CRM:
+    if role is ProcessRole.CRM:
         return _crm(service, system)
     if not isinstance(settings, Settings):
         raise _missing(system, role, "[[store]]")
-    if role is Role.FILES:
+    if role is ProcessRole.FILES:
         return _files(service, system, settings, agent)
-    if role is Role.STANDBY:
+    if role is ProcessRole.STANDBY:
         return _with_guard_folder(_standby(service, system, settings, site_of(settings, site)), system, settings)
     additions = {
-        Role.PROTECT: _protect,
-        Role.GUARD: _guard,
-        Role.UP: _up,
-        Role.STORES: _stores,
-        Role.SOURCE: _source,
-        Role.RECORDS: _records,
-        Role.PLAN: _plan,
-        Role.CONSOLE: _console,
-        Role.DRILL: _drill,
+        ProcessRole.PROTECT: _protect,
+        ProcessRole.GUARD: _guard,
+        ProcessRole.UP: _up,
+        ProcessRole.STORES: _stores,
+        ProcessRole.SOURCE: _source,
+        ProcessRole.RECORDS: _records,
+        ProcessRole.PLAN: _plan,
+        ProcessRole.CONSOLE: _console,
+        ProcessRole.DRILL: _drill,
     }
     return additions[role](service, system, settings) if role in additions else service
 
@@ -139,9 +157,9 @@ def _turns(system: SystemSettings) -> str:
     return f"threefold@{system.name}"
 
 
-def _schedule(job: Job) -> Schedule:
+def _schedule(job: RegularJob) -> Timer:
     calendar = f"*-*-{'01' if job.monthly else '*'} {job.hour:02}:00"
-    return Schedule(calendar, _span(job.spread), _span(job.retry) if job.retry else None)
+    return Timer(calendar, _span(job.spread), _span(job.retry) if job.retry else None)
 
 
 def _span(time: timedelta) -> str:
@@ -155,7 +173,7 @@ def _files(service: Service, system: SystemSettings, settings: Settings, agent: 
     Raises BadInput on a host without the files: its agent would confirm commits without seeing them.
     """
     if not settings.files:
-        raise _missing(system, Role.FILES, "[[files]]")
+        raise _missing(system, ProcessRole.FILES, "[[files]]")
     for each in settings.files:
         system.path(Path(each.path))  # refuses "~"
     here = local_agents(settings, [agent] if agent else [])
@@ -178,7 +196,7 @@ def _files(service: Service, system: SystemSettings, settings: Settings, agent: 
 def _stores(service: Service, system: SystemSettings, settings: Settings) -> Service:
     home = Home(settings.folder, settings)
     if home.owns_primary or not home.local_stores or home.config != system.file.resolve():
-        raise _missing(system, Role.STORES, "the local stores of `threefold init --database`")
+        raise _missing(system, ProcessRole.STORES, "the local stores of `threefold init --database`")
     return replace(
         service,
         arguments=("up", str(home.folder), "--stores-only"),
@@ -195,7 +213,7 @@ def _each_store(service: Service, system: SystemSettings) -> list[Service]:
     return [
         replace(
             service,
-            name=service_name(Role.STORES, system.name, store.name),
+            name=service_name(ProcessRole.STORES, system.name, store.name),
             description=f"Threefold storage server {store.name} ({system.name})",
             module="threefold.service.local_store",
             arguments=(store.name, "--config", str(system.file)),
@@ -213,7 +231,7 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
     """Run a folder that has its own PostgreSQL. `up` starts and stops its servers in order, and ends if one fails."""
     home = Home(settings.folder, settings)
     if not home.owns_primary or home.config != system.file.resolve():
-        raise _missing(system, Role.UP, "the database of `threefold init` without --database")
+        raise _missing(system, ProcessRole.UP, "the database of `threefold init` without --database")
     console = _console(service, system, settings)
     tls_files = [system.path(path) for path in (settings.desk.tls_certificate, settings.desk.tls_key) if path]
     return replace(
@@ -259,7 +277,7 @@ def _protect(service: Service, system: SystemSettings, settings: Settings) -> Se
 
 def _source(service: Service, system: SystemSettings, settings: Settings) -> Service:
     if settings.source is None:
-        raise _missing(system, Role.SOURCE, "[source]")
+        raise _missing(system, ProcessRole.SOURCE, "[source]")
     return replace(service, final_exit_code=Fenced.exit_code)  # the copy was promoted
 
 
@@ -293,7 +311,7 @@ def _standby(service: Service, system: SystemSettings, settings: Settings, site:
 def _crm(service: Service, system: SystemSettings) -> Service:
     crm = system.settings.crm
     if crm is None:
-        raise _missing(system, Role.CRM, "[crm]")
+        raise _missing(system, ProcessRole.CRM, "[crm]")
     require_crm("this service")
     return replace(
         service,
@@ -307,7 +325,7 @@ def _records(service: Service, system: SystemSettings, settings: Settings) -> Se
     own = settings.records
     dsn = own.dsn or (settings.crm.dsn if settings.crm else None)
     if dsn is None or settings.records_token is None:
-        raise _missing(system, Role.RECORDS, "[records] dsn and token")
+        raise _missing(system, ProcessRole.RECORDS, "[records] dsn and token")
     return replace(
         service,
         arguments=(*service.arguments, "--database", database_name(dsn)),
@@ -394,7 +412,7 @@ def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
     That console finds new systems without a reload. It uses no system's [console] section.
     """
     may_write = tuple(path for each in services for path in each.may_write)
-    merged = _merge(Role.CONSOLE, services, systems_dir)
+    merged = _merge(ProcessRole.CONSOLE, services, systems_dir)
     merged = replace(
         merged,
         folders=tuple(path for path in merged.folders if path in may_write),
@@ -407,7 +425,7 @@ def _merge_consoles(services: Sequence[Service], systems_dir: Path) -> Service:
     return _with_console_folder(merged, console_folder_of(ConsoleSection(), systems_dir, None))
 
 
-def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:
+def _merge(role: ProcessRole, services: Sequence[Service], systems_dir: Path) -> Service:
     """Replace the systems' services of one role by one process.
 
     The unit stays the same for a new system without variables, spool, max_wait or agent, so a reload can add that one.
@@ -431,8 +449,59 @@ def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Servic
     )
 
 
-def _missing(system: SystemSettings, role: Role, setting: str) -> BadInput:
+def _missing(system: SystemSettings, role: ProcessRole, setting: str) -> BadInput:
     return BadInput(
         f"the role {role} requires {setting} in {system.file}",
         hint="see docs/reference/configuration.md, or choose other roles with --role",
+    )
+
+
+def wanted_watches(roots: Iterable[Path]) -> int:
+    """The limit for the sets at these paths, with room for growth; 0 without a set. Blocks."""
+    counts = list(map(_folders, roots))
+    return max(advised_watches(sum(counts)), _MIN_WATCHES) if counts else 0
+
+
+def _folders(root: Path) -> int:
+    """Count the folders. If that takes too long, the number of inodes in use is an upper bound."""
+    clock = SystemClock()
+    until = clock.monotonic() + _COUNT_S
+    with suppress(OSError):
+        found, disk = survey(root, lambda _: False, lambda: clock.monotonic() < until), os.statvfs(root)
+        return found.folders if found.complete else max(found.folders, disk.f_files - disk.f_ffree)
+    return 0
+
+
+def storage_service(
+    name: str,
+    data: Path,
+    listen: str,
+    credentials: Path,
+    tls_cert: Path | None,
+    tls_key: Path | None,
+    *,
+    allow_http: bool,
+    min_free: int | None,
+) -> Service:
+    """Describe the systemd service for `threefold storage serve` with these options.
+
+    Raises BadInput or Refused for options with which the server would not start.
+    """
+    host, _, port = listen.rpartition(":")
+    if not host or not port.isdecimal() or not 0 < int(port) < 65536:
+        raise BadInput(f"invalid address {listen!r}: it must be HOST:PORT", hint="for example 127.0.0.1:9101")
+    from_file(credentials)
+    tls_context(ServeConfig(data, host.strip("[]"), tls_cert=tls_cert, tls_key=tls_key, allow_http=allow_http))
+    given = {"--credentials": credentials, "--tls-cert": tls_cert, "--tls-key": tls_key}
+    files = {option: path.absolute() for option, path in given.items() if path}  # a renewal may change a link
+    options = {"--data": data, "--listen": listen, "--min-free": min_free, **files}
+    words = [word for option, value in options.items() if value is not None for word in (option, str(value))]
+    process = PROCESSES[ProcessRole.STORAGE]
+    return Service(
+        name=service_name(ProcessRole.STORAGE, name),
+        description=f"Threefold {process.description} ({name})",
+        arguments=(*process.arguments, *words, *(["--allow-http"] if allow_http else [])),
+        reads=tuple(files.values()),
+        folders=(data,),
+        port=int(port),
     )

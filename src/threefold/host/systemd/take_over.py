@@ -19,7 +19,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.account import run_trial
 from threefold.host.systemd.install import Installation, start, wait_until_started
 from threefold.host.systemd.system_settings import SystemSettings
@@ -54,14 +54,14 @@ def up_runs(folder: Path) -> bool:
 def is_up_a_service(folder: Path) -> bool:
     """Whether one of the folder's units runs `threefold up`, and holds its lock."""
     holder = read_holder(folder).pid
-    units = [unit.name for unit in units_of(folder) if unit.role in {Role.UP, Role.STORES}]
+    units = [unit.name for unit in units_of(folder) if unit.role in {ProcessRole.UP, ProcessRole.STORES}]
     return (
         bool(units) and systemd_runs() and str(holder) in systemctl("show", "--value", "-p", "MainPID", *units).split()
     )
 
 
 def up_to_replace(
-    system: SystemSettings, roles: Sequence[Role], chosen_agent: str | None
+    system: SystemSettings, roles: Sequence[ProcessRole], chosen_agent: str | None
 ) -> tuple[Path | None, str | None]:
     """Return the folder if its `threefold up` runs and has to end, and the files agent that the services need.
 
@@ -76,7 +76,7 @@ def up_to_replace(
     running = {each.name for each in servers(settings.folder)}
     agents = [name for name in agent_names(settings) if name.removeprefix("threefold_") in running]
     # If `up` protects without an agent, it was told so: the files of the same path may be on another host.
-    agent = chosen_agent or next(iter(agents), NONE if Role.PROTECT in running else None)
+    agent = chosen_agent or next(iter(agents), NONE if ProcessRole.PROTECT in running else None)
     if left := [name for name in agents if name != agent]:
         raise Refused(
             f"`threefold up` runs the files agent {left[0]}, which would get no service",
@@ -121,7 +121,7 @@ async def start_services(plan: Installation, of_up: Path | None, clock: Clock, n
 
 async def take_over(folder: Path, plan: Installation, clock: Clock, note: Callable[[str], None]) -> list[str]:
     """Return when `up` has ended, with the units that were started. Raises ThreefoldError."""
-    started = [*_units(plan, Role.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
+    started = [*_units(plan, ProcessRole.GUARD), *(each.enabled_unit for each in plan.services if each.bridged)]
     await await_firewalls(folder, connection_policy.CallerRole.HAND_OVER)
     note("starting the services beside `threefold up`")
     try:
@@ -142,7 +142,7 @@ async def wait_for_successor(plan: Installation, clock: Clock, note: Callable[[s
 
     It tells systemd that it has started only after its DRaaS server and files agent confirm (host/up/own_steps.py).
     """
-    for unit in _units(plan, Role.UP):
+    for unit in _units(plan, ProcessRole.UP):
         note("waiting until the service has started PostgreSQL and protects it")
         try:
             await wait_until_started([unit], clock)
@@ -175,7 +175,7 @@ async def _move_protection(
     folder: Path, plan: Installation, running: Sequence[str], clock: Clock, note: Callable[[str], None]
 ) -> list[str]:
     """Let the services confirm commits in place of the servers of `up`, and return the further units that started."""
-    units = _units(plan, Role.PROTECT, Role.FILES)
+    units = _units(plan, ProcessRole.PROTECT, ProcessRole.FILES)
     standbys = _confirming_servers(folder)
     if not (units and standbys):
         return []
@@ -202,7 +202,7 @@ async def _taken(folder: Path, names: Sequence[str], units: Sequence[str], clock
         yield
     except BaseException:
         hand_over.request(folder, others)
-        if Role.PROTECT in ran and not await _happens(lambda: ran <= _running(folder), clock):
+        if ProcessRole.PROTECT in ran and not await _happens(lambda: ran <= _running(folder), clock):
             # An `up` of an earlier release takes no server back, so the units keep trying.
             raise ThreefoldError(
                 f"the hand-over has failed, and `threefold up` has not started {' and '.join(sorted(ran))} again",
@@ -215,11 +215,11 @@ async def _taken(folder: Path, names: Sequence[str], units: Sequence[str], clock
 def _confirming_servers(folder: Path) -> dict[str, str]:
     """Return the standby name of each server of `up` for which commits wait, the DRaaS server first."""
     names = sorted(_running(folder))
-    agents = {name: f"{APPLICATION_NAME}_{name}" for name in names if name.partition("_")[0] == Role.FILES}
-    return {Role.PROTECT: APPLICATION_NAME, **agents} if Role.PROTECT in names else {}
+    agents = {name: f"{APPLICATION_NAME}_{name}" for name in names if name.partition("_")[0] == ProcessRole.FILES}
+    return {ProcessRole.PROTECT: APPLICATION_NAME, **agents} if ProcessRole.PROTECT in names else {}
 
 
-def _units(plan: Installation, *roles: Role) -> list[str]:
+def _units(plan: Installation, *roles: ProcessRole) -> list[str]:
     """Return the installation's units of these roles."""
     prefixes = tuple(f"threefold-{role}@" for role in roles)
     return [each.enabled_unit for each in plan.services if each.name.startswith(prefixes)]

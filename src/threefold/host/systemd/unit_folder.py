@@ -9,10 +9,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import Role
-from threefold.host.systemd.roles import is_bridge, parse_unit
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.systemctl import unit_states
-from threefold.host.systemd.units import HEADER, STORE_PORT, targets_dir_of, values_of, variables_of
+from threefold.host.systemd.units import (
+    HEADER,
+    STORE_PORT,
+    is_bridge,
+    parse_unit,
+    targets_dir_of,
+    values_of,
+    variables_of,
+)
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import BadInput, Refused
@@ -24,7 +31,7 @@ SYSTEM_UNITS: Final = Path("/etc/systemd/system")
 @dataclass(frozen=True, slots=True)
 class InstalledUnit:
     name: str
-    role: Role
+    role: ProcessRole
     system: str | None  # None: all systems
     text: str
 
@@ -34,7 +41,7 @@ class InstalledUnit:
         words = values_of(self.text, "ExecStart")
         if "--config" in words:
             return Path(words[words.index("--config") + 1])
-        runs_up = self.role in {Role.STORES, Role.UP} and "up" in words
+        runs_up = self.role in {ProcessRole.STORES, ProcessRole.UP} and "up" in words
         return Path(words[words.index("up") + 1], local_files.SETTINGS) if runs_up else None
 
     @property
@@ -74,7 +81,7 @@ def served_settings() -> list[Path]:
     """
     found = set()
     for unit in installed_units(SYSTEM_UNITS):
-        if unit.is_server and unit.role is not Role.STORAGE and str(lasting_python()) in unit.text:
+        if unit.is_server and unit.role is not ProcessRole.STORAGE and str(lasting_python()) in unit.text:
             if unit.config is None or unit.config.resolve().name != local_files.SETTINGS:
                 return []
             found.add(unit.config.resolve())
@@ -108,7 +115,7 @@ def replaced_units(folder: Path, files: Mapping[str, str]) -> list[str]:
     installed = installed_units(folder)
     for unit in installed:
         if unit.system is None and any(role is unit.role and system for role, system in wanted):
-            option = "" if unit.role is Role.PROTECT else f" --role {unit.role}"
+            option = "" if unit.role is ProcessRole.PROTECT else f" --role {unit.role}"
             raise Refused(
                 f"{unit.name} already has the role {unit.role} for all systems",
                 hint=f"to add a system: threefold service install --all{option}",
@@ -133,12 +140,16 @@ def delete_units(folder: Path, names: Sequence[str]) -> None:
 
 
 def _target_name(unit: InstalledUnit) -> str:
-    if unit.role is Role.STORAGE:
+    if unit.role is ProcessRole.STORAGE:
         command = values_of(unit.text, "ExecStart")
         return f"storage-{command[command.index('--listen') + 1].rpartition(':')[2]}"
-    if unit.role is Role.STORES and (port := variables_of(unit.text).get(STORE_PORT)):
+    if unit.role is ProcessRole.STORES and (port := variables_of(unit.text).get(STORE_PORT)):
         return f"storage-{port}"
-    processes = {Role.RECORDS: "records-serve", Role.WATCH: "records-watch", Role.PLAN: "plan-serve"}
+    processes = {
+        ProcessRole.RECORDS: "records-serve",
+        ProcessRole.WATCH: "records-watch",
+        ProcessRole.PLAN: "plan-serve",
+    }
     process = processes.get(unit.role, unit.role)
     return f"{process}-{unit.system or 'all'}"
 
@@ -154,5 +165,5 @@ def write_unit(path: Path, text: str) -> None:
 
 def has_guard_service(folder: Path) -> bool:
     """Whether systemd runs the folder's guard, or is about to start it again."""
-    names = [unit.name for unit in units_of(folder) if unit.role is Role.GUARD]
+    names = [unit.name for unit in units_of(folder) if unit.role is ProcessRole.GUARD]
     return any(state.runs for state in unit_states(names).values())

@@ -1,4 +1,4 @@
-"""The text of the unit files, for systemd 247 or newer. Pure.
+"""The names and the text of the unit files, for systemd 247 or newer. Pure.
 
 systemd restarts a unit by stopping it and then starting it, and commits would wait for the whole start. Two kinds of
 units therefore prepare their restart. The DRaaS server and the files agent first start a *bridge*, a second process
@@ -16,11 +16,15 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.init.service_state import SERVICE_STATE, production_dir
-from threefold.host.process_table import WATCHDOG_S
-from threefold.host.systemd.roles import bridge_name
+from threefold.host.process_table import WATCHDOG_S, ProcessRole
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import TARGETS_SUFFIX, TARGETS_VARIABLE
 from threefold.kernel.process.stop_mark import POWER_OFF, STOP_MARK
+
+_NAME: Final = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}"
+_UNIT: Final = re.compile(
+    rf"threefold-({'|'.join(ProcessRole)})(?:-all|(?:-[A-Za-z0-9-]+)?@({_NAME}))\.(?:service|timer)"
+)
 
 HEADER: Final = "# Written by `threefold service install`, which replaces this file. Change it with `systemctl edit`."
 
@@ -64,6 +68,42 @@ _PLAIN_WORD: Final = re.compile(r"[\w@+=:,./-]+", re.ASCII)
 _INVALID_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f\ud800-\udfff]")
 
 
+def parse_roles(values: list[str] | None) -> list[ProcessRole]:
+    """The values of ``--role``, each with one name or several separated by commas. Raises BadInput."""
+    names = [name.strip() for value in values or () for name in value.split(",")]
+    for name in names:
+        if name not in set(ProcessRole):
+            raise BadInput(f"unknown role {name!r}", hint=f"the roles are: {', '.join(ProcessRole)}")
+    return [role for role in ProcessRole if role in names]
+
+
+def service_name(role: ProcessRole, system: str | None, part: str = "") -> str:
+    """Name a service. Raises BadInput.
+
+    ``system``: None for the service that all systems share. ``part``: the store, where each has its own service.
+    """
+    if system is None:
+        return f"threefold-{role}-all"
+    if not re.fullmatch(_NAME, system):
+        raise BadInput(f"invalid name {system!r} for a service", hint="use letters, digits and hyphens, such as crm-2")
+    return f"threefold-{role}{f'-{part}' if part else ''}@{system}"
+
+
+def bridge_name(service: str) -> str:
+    """Name the unit that does the work of a service during its restart."""
+    return service.replace("@", "-bridge@", 1)
+
+
+def is_bridge(unit: str) -> bool:
+    return unit.startswith((f"threefold-{ProcessRole.PROTECT}-bridge@", f"threefold-{ProcessRole.FILES}-bridge@"))
+
+
+def parse_unit(file_name: str) -> tuple[ProcessRole, str | None] | None:
+    """The role and the system of a unit; None for another program's."""
+    match = _UNIT.fullmatch(file_name)
+    return (ProcessRole(match[1]), match[2]) if match else None
+
+
 @dataclass(frozen=True, slots=True)
 class Runtime:
     """What all services of one installation share."""
@@ -88,7 +128,7 @@ class Runtime:
 
 
 @dataclass(frozen=True, slots=True)
-class Schedule:
+class Timer:
     """When a job runs, in the notation of systemd.time(7). ``spread``: the jobs of many systems start within it.
 
     ``retry``: the pause before a failed job is started again. None: it waits for the timer.
@@ -118,7 +158,7 @@ class Service:
     in_state_dir: Mapping[str, str] = field(default_factory=dict)  # variables that name a folder in the state folder
     recovers: bool = False  # it may put a production database into `Runtime.production_dir`
     socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
-    schedule: Schedule | None = None
+    schedule: Timer | None = None
     watchdog_s: int = WATCHDOG_S
     starts_postgres: bool = False
     reloads: bool = False
@@ -281,14 +321,14 @@ def _kill_mode(service: Service) -> Iterator[str]:
     yield from (f"KillMode={'process' if service.starts_postgres else 'mixed'}", "OOMPolicy=continue")
 
 
-def _job(schedule: Schedule) -> Iterator[str]:
+def _job(schedule: Timer) -> Iterator[str]:
     yield "Type=exec"
     if schedule.retry:
         yield from ("Restart=on-failure", f"RestartSec={schedule.retry}")
     yield "Nice=10"
 
 
-def _timer(service: Service, schedule: Schedule) -> Iterator[str]:
+def _timer(service: Service, schedule: Timer) -> Iterator[str]:
     yield from ("[Unit]", f"Description={literal(service.description)}", "", "[Timer]")
     yield from (f"OnCalendar={schedule.calendar}", f"RandomizedDelaySec={schedule.spread}")
     yield from ("FixedRandomDelay=yes", "Persistent=yes", "", "[Install]", "WantedBy=timers.target")

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import os
 import pwd
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -27,9 +28,8 @@ from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary, RoleAccess, active_primary, configured_primary
 from threefold.host.init.from_stores import successor
 from threefold.host.init.from_stores.first_login import first_login
-from threefold.host.init.primary_steps import setting_statements, wait_settings
+from threefold.host.init.primary_steps import Rights, role_statements, setting_statements, wait_settings
 from threefold.host.systemd.folder_services import user_for
-from threefold.host.up.existing_advice import lost_store, not_prepared, primary_away
 from threefold.host.up.flow import (
     UpDialogue,
     UpRequest,
@@ -45,7 +45,9 @@ from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.process.planned import SetUpMark
+from threefold.postgres.hosts import has_several
 from threefold.protect.applications.recognition import recognise
 from threefold.protect.files.wiring.files_rows import references_by_database
 from threefold.protect.primary import manager_advice as advice
@@ -54,7 +56,7 @@ from threefold.protect.primary.cluster_manager import Manager
 from threefold.recover.before.lone_store import lone_store_refusal
 from threefold.recover.folder.running_mark import is_present
 from threefold.settings.components import primary_of
-from threefold.settings.home import Home
+from threefold.settings.home import Home, admin_option
 from threefold.storage.server.server_process import create_bucket
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
@@ -449,3 +451,67 @@ def create_lost_store(home: Home, name: str) -> None:
         create_bucket(disk := home.disk(store), urlsplit(store.url).netloc)
         for path in (disk, *disk.rglob("*")) if os.geteuid() == 0 else ():
             os.lchown(path, user.pw_uid, user.pw_gid)
+
+
+def not_prepared(home: Home, primary: ExistingPrimary, access: RoleAccess, *, applied: bool) -> Refused:
+    """What the role lacks, with the steps as the hint. ``applied``: an administrator's login could not solve it."""
+    problem = access.error.message if access.error else f"the role {primary.role} lacks pg_monitor"
+    password = home.settings.system.password or "the file ~/.pgpass"
+    if password.startswith("file:"):
+        password = str(home.folder / password.removeprefix("file:"))
+    set_password = f"  \\password {identifier(primary.role)}"
+    if applied and "password" in problem:
+        hint = f"an existing role keeps its password: put it into {password}, or set that one in psql:\n{set_password}"
+        hint += "\nIf it is the role of an earlier folder that you give up, drop it, and repeat this command:"
+        hint += "\n  threefold down OLD_DIR --release --drop-slot --drop-role"
+        return Refused(problem, hint=hint)
+    if applied:
+        return Refused(problem, hint=access.error.hint if access.error else "")
+    if (
+        access.manager
+        and access.lines
+        and not role_statements(primary.role, primary.database, access.rights or Rights())
+    ):
+        return Refused(
+            f"the primary is not prepared: {problem}", hint=f"add {advice.admit(access.manager, access.lines)}"
+        )
+    steps = [f"to apply what it needs:  threefold up {_folder(home)} {admin_option(home.folder)}"]
+    if statements := role_statements(primary.role, primary.database, access.rights or Rights()):
+        steps += ["Or run as a superuser, in psql on the database postgres:"]
+        steps += [f"  {statement}" for statement in statements]
+    if access.rights is None:
+        steps += [set_password, f"The password is in {password}."]
+    if access.lines:
+        steps += [f"{'Add' if statements else 'Or add'} {advice.admit(access.manager, access.lines)}"]
+        if access.rights is None:
+            steps += ["With Patroni or CloudNativePG, add them to the list pg_hba in its configuration instead."]
+    return Refused(f"the primary is not prepared: {problem}", hint="\n".join(steps))
+
+
+def lost_store(home: Home, name: str) -> str:
+    return (
+        f"store {name} is not started: {home.storage(name).resolve()} is missing or empty. If its disk is elsewhere, "
+        "set `folder` in its [[store]]. If it is lost, this creates it again and fills it: "
+        f"threefold up {_folder(home)} --new-store {name}"
+    )
+
+
+def primary_away(home: Home, primary: ExistingPrimary, error: ThreefoldError) -> str:
+    lost = "Only if all its servers are lost:" if has_several(primary.dsn) else "If it is lost:"
+    return "\n".join([error.message, f"Waiting for it. {lost}", *recovery_steps(home, primary)])
+
+
+def recovery_steps(home: Home, primary: ExistingPrimary) -> list[str]:
+    """Return the numbered steps that recover the database while this `up` runs its stores."""
+    config = shlex.quote(str(home.config))
+    return [
+        "  1. In another terminal:",
+        *([f"     {home.key_export}"] if home.lacks_key_file else []),
+        f"     threefold recover --config {config} --into DATA_DIR --start --port {primary.port} --production",
+        "  2. If the address has changed, set [system] dsn. Stop this command, then:",
+        f"     threefold up {_folder(home)} {admin_option(home.folder)}",
+    ]
+
+
+def _folder(home: Home) -> str:
+    return shlex.quote(str(home.folder))

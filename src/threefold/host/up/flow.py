@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol
 from threefold.health.status.collector import read_status
 from threefold.health.status.setup_list import SetupItem
 from threefold.health.status.system_status import SystemStatus
-from threefold.host.process_table import PROCESSES, Role, roles_under_up
+from threefold.host.process_table import PROCESSES, ProcessRole, roles_under_up
 from threefold.host.systemd.unit_folder import has_guard_service
 from threefold.host.up.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.host.up.guard import GuardDuty, GuardKeeper
@@ -162,7 +162,7 @@ async def run_with_guard(
 def guard_duty(home: Home) -> GuardDuty | None:
     """Describe the folder's guard, or return None if its commits may wait without a limit."""
     settings = home.settings
-    if Role.GUARD not in roles_under_up(home):
+    if ProcessRole.GUARD not in roles_under_up(home):
         return None
     return GuardDuty(
         guard_files(settings),
@@ -194,15 +194,15 @@ async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> No
 
 
 async def keep_children(
-    stack: Stack, request: UpRequest, dialogue: UpDialogue, *, started: Collection[Role] = ()
+    stack: Stack, request: UpRequest, dialogue: UpDialogue, *, started: Collection[ProcessRole] = ()
 ) -> None:
     """Start each child that the settings need, apart from those ``started``, and restart it whenever it ends."""
     for role in roles_under_up(stack.home):
-        if role in started or role is Role.PLAN:  # the console serves the plan
+        if role in started or role is ProcessRole.PLAN:  # the console serves the plan
             continue
-        if role is Role.FILES:
+        if role is ProcessRole.FILES:
             await start_agents(stack, request.agents, dialogue.reports)
-        elif role is Role.CONSOLE:
+        elif role is ProcessRole.CONSOLE:
             await dialogue.start_console(stack)
         elif PROCESSES[role].child:
             await stack.keep_role(role, dialogue.reports)

@@ -1,4 +1,9 @@
-"""The steps of `threefold up` for a PostgreSQL that runs in the folder."""
+"""The steps of `threefold up` for a PostgreSQL that runs in the folder.
+
+When that PostgreSQL ends, `up` can keep running and adopt the server that replaces it. PostgreSQL is not restarted: a
+fail-over or a recovery may have begun. The DRaaS server decides which server continues the log, so the primary is the
+server of this folder from which it streams.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +15,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
+
+import psycopg
 
 from threefold.health.status.setup_list import SetupItem, setup_list
 from threefold.health.status.system_status import SystemStatus
 from threefold.host.init.existing_primary import ExistingPrimary
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.notify import notify_ready
 from threefold.host.up.flow import (
     UpDialogue,
@@ -28,17 +35,18 @@ from threefold.host.up.flow import (
 )
 from threefold.host.up.lifetime import STOPPED_HINT
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
-from threefold.host.up.primary import places_of
-from threefold.host.up.primary_watch import watch_primary
+from threefold.host.up.primary import PrimaryPlace, places_of
 from threefold.host.up.production_check import ProductionCheck
-from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.restarts import RestartCallbacks, report
 from threefold.host.up.schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
-from threefold.kernel.clock import SystemClock
+from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.notes import Detail
 from threefold.settings.components import primary_of
+
+_POLL_S: Final = 0.5
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -115,7 +123,7 @@ class OwnPrimarySteps:
 
     async def start_application(self, stack: Stack) -> None:
         self._people = await _start_crm(stack, self._reports)
-        started = {Role.PROTECT, Role.FILES, Role.STANDBY, Role.CRM}
+        started = {ProcessRole.PROTECT, ProcessRole.FILES, ProcessRole.STANDBY, ProcessRole.CRM}
         await keep_children(stack, self._request, self._dialogue, started=started)  # the plan needs the CRM's tables
         if self._prepare_demo is not None:
             await self._prepare_demo(stack)
@@ -135,7 +143,7 @@ class OwnPrimarySteps:
 
     async def watch(self, stack: Stack) -> None:
         if not self._request.stops_on_failure:
-            await watch_primary(stack, SystemClock(), self._reports, partial(_after_the_primary, stack))
+            await _watch_primary(stack, SystemClock(), self._reports, partial(_after_the_primary, stack))
         raise Unavailable(await stack.wait_for_failure(), hint=STOPPED_HINT)
 
 
@@ -190,3 +198,53 @@ async def _invite_administrator(stack: Stack, reports: RestartCallbacks) -> dict
         reports.warn(f"cannot invite {address}: {error.message}")
         return {}
     return {"links": {"administrator": invited["link"]}, "people": {"administrator": address}}
+
+
+async def _watch_primary(stack: Stack, clock: Clock, reports: RestartCallbacks, advice: Callable[[], str]) -> None:
+    """Runs until cancelled, and sets `Stack.failure`. ``advice``: what the user can do after the end of PostgreSQL."""
+    primary = stack.primary
+    await stack.keep_role(ProcessRole.PROTECT, reports)
+    await _keep_crm(stack, reports)
+    pid = primary.pid
+    while True:
+        await clock.sleep(_POLL_S)
+        if not stack.failure and (pid is None or primary.pid != pid):
+            stack.failure = f"PostgreSQL ended: {primary.server.log_tail()}"
+            report(reports.warn, f"{stack.failure}\n{advice()}")
+        stack.restore_pid_files()
+        if stack.failure and _is_being_recovered(stack) and ProcessRole.CRM in stack.children:
+            report(reports.note, "a recovery has begun: the CRM is stopped until commits wait for the stores again")
+            await stack.stop_process(ProcessRole.CRM)
+            del stack.children[ProcessRole.CRM]
+        for place in places_of(stack.home):
+            is_new = stack.failure or place != primary.place
+            if is_new and await asyncio.to_thread(primary.is_protected_at, place):
+                pid = await _adopt(stack, place, reports)
+
+
+def _is_being_recovered(stack: Stack) -> bool:
+    """Commits of a recovered server do not wait for the stores at first. Those of a promoted standby do."""
+    with suppress(ThreefoldError):
+        return check_primary_folder(stack.primary.place.folder) is FolderContents.UNFINISHED
+    return False
+
+
+async def _adopt(stack: Stack, place: PrimaryPlace, reports: RestartCallbacks) -> int | None:
+    """Returns the server's process id; None if it has ended again."""
+    is_switch = place != stack.primary.place
+    try:
+        stack.adopt_primary(place)
+        if not is_switch:  # a switch sets this itself
+            await stack.primary.make_synchronous()
+    except (ThreefoldError, psycopg.OperationalError):
+        return None
+    stack.failure = ""
+    if ProcessRole.CRM not in stack.children:
+        await _keep_crm(stack, reports)
+    report(reports.note, f"PostgreSQL runs again, at site {place.site} on port {place.port}, with the DRaaS server")
+    return stack.primary.pid
+
+
+async def _keep_crm(stack: Stack, reports: RestartCallbacks) -> None:
+    if stack.home.settings.runs_crm:
+        await stack.keep_role(ProcessRole.CRM, reports)

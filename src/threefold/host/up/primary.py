@@ -41,7 +41,7 @@ _POLL_S = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class PrimaryPlace:
     """Where the PostgreSQL of a site runs."""
 
     site: str
@@ -50,13 +50,13 @@ class Place:
     port: int
 
 
-def places_of(home: Home) -> list[Place]:
+def places_of(home: Home) -> list[PrimaryPlace]:
     """The first site, and the recovery site if it has a data folder."""
     first, second = home.settings.sites()
-    places = [Place(first.name, home.primary, "127.0.0.1", home.primary_port)]
+    places = [PrimaryPlace(first.name, home.primary, "127.0.0.1", home.primary_port)]
     if second.data_dir:
         host, _, port = second.listen.rpartition(":")
-        places.append(Place(second.name, second.data_dir.resolve(), host, int(port)))
+        places.append(PrimaryPlace(second.name, second.data_dir.resolve(), host, int(port)))
     return places
 
 
@@ -74,7 +74,7 @@ class LocalPrimary:
     def failed_over(self) -> bool:
         return self.place.folder != self._home.primary
 
-    def conninfo(self, place: Place | None = None) -> str:
+    def conninfo(self, place: PrimaryPlace | None = None) -> str:
         """To log in as the superuser. Contains the password."""
         place = place or self.place
         return make_conninfo(self._home.superuser_conninfo(), host=place.host, port=place.port, connect_timeout=10)
@@ -104,7 +104,7 @@ class LocalPrimary:
         await server.start()
         return new
 
-    def adopt(self, place: Place) -> None:
+    def adopt(self, place: PrimaryPlace) -> None:
         """Take charge of a server that a recovery or a switch has started."""
         if place != self.place:
             pid = self.pid
@@ -113,7 +113,7 @@ class LocalPrimary:
         self.place = place
         self._server = self._server_on(place.folder)
 
-    def is_protected_at(self, place: Place) -> bool:
+    def is_protected_at(self, place: PrimaryPlace) -> bool:
         """Whether a primary runs there, and the DRaaS server streams from it."""
         if not accepts_connections(f"{place.host}:{place.port}")():
             return False
@@ -201,7 +201,7 @@ class LocalPrimary:
                 )
             await self._clock.sleep(_POLL_S)
 
-    def _draas_server(self, place: Place) -> tuple[str, int]:
+    def _draas_server(self, place: PrimaryPlace) -> tuple[str, int]:
         """Return the state of the DRaaS server's connection, and the position that it has confirmed."""
         try:
             with psycopg.connect(self.conninfo(place)) as connection:

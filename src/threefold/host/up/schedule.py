@@ -14,7 +14,7 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.host.process_table import JOBS, Job
+from threefold.host.process_table import JOBS, RegularJob
 from threefold.host.up.restarts import RestartCallbacks, report, with_hint
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.atomic_file import replace_file
@@ -41,7 +41,7 @@ class Schedule:
             self.due[name] = min(saved[name], self.due[name])  # a later time comes from a clock that was wrong
         self._save()
 
-    async def run(self, execute: Callable[[Job], Awaitable[str]]) -> None:
+    async def run(self, execute: Callable[[RegularJob], Awaitable[str]]) -> None:
         """Run the jobs until cancelled. ``execute`` returns what to report, and raises the job's error."""
         async with asyncio.TaskGroup() as tasks:
             for name in JOBS:
@@ -52,7 +52,7 @@ class Schedule:
         self.due[name] = JOBS[name].next_after(self._clock.now(), self._system)
         self._save()
 
-    async def _repeat(self, name: str, execute: Callable[[Job], Awaitable[str]]) -> None:
+    async def _repeat(self, name: str, execute: Callable[[RegularJob], Awaitable[str]]) -> None:
         job = JOBS[name]
         while True:
             await self._until_due(name)

@@ -7,16 +7,24 @@ small. stack.py adds the steps that need those.
 from __future__ import annotations
 
 import asyncio
+import json
 import shlex
 import signal
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
-from threefold.host.process_table import PROCESSES, SLOW_WATCHDOG_S, Job, Role, StopStage, process_of_child
-from threefold.host.up.command_output import CommandOutput
+from threefold.host.process_table import (
+    PROCESSES,
+    SLOW_WATCHDOG_S,
+    ProcessRole,
+    RegularJob,
+    StopStage,
+    process_of_child,
+)
 from threefold.host.up.log_files import limit_logs
 from threefold.host.up.processes import (
     Child,
@@ -27,13 +35,17 @@ from threefold.host.up.processes import (
     start,
     wait_until_ready,
 )
-from threefold.host.up.restarts import RestartCallbacks, keep_running, report
-from threefold.host.up.watchdog import Watchdog, WatchdogState, timeout_of
+from threefold.host.up.restarts import RestartCallbacks, Watchdog, WatchdogState, keep_running, report, timeout_of
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
+from threefold.kernel.output.notes import Detail, Waiting, with_kind
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.settings.home_folder import HomeFolder
+from threefold.storage.stores.connecting.caller import CALLER
+
+# An error of the command is raised here with the same class, and so with the same exit code.
+_KINDS: Final = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,7 +96,7 @@ class Servers:
         self._watchdog = Watchdog(clock)
         self._supervision: list[asyncio.Task[None]] = []
         self._stopping = False
-        self.failure = ""  # why PostgreSQL does not run; see primary_watch.py
+        self.failure = ""  # why PostgreSQL does not run; see own_steps.py
 
     @property
     def started(self) -> list[str]:
@@ -124,7 +136,7 @@ class Servers:
     async def _start_store(self, store: LocalStore) -> None:
         refuse_if_in_use(store.address, store.name)
         options = ["--data", str(self.home.storage(store.name)), "--listen", store.address]
-        child = await self._start(store.name, [*PROCESSES[Role.STORAGE].arguments, *options], store.keys)
+        child = await self._start(store.name, [*PROCESSES[ProcessRole.STORAGE].arguments, *options], store.keys)
         await wait_until_ready(accepts_connections(store.address), child, f"it served {store.address}")
 
     def _keep_store(self, store: LocalStore, reports: RestartCallbacks) -> None:
@@ -158,7 +170,7 @@ class Servers:
         self._kept[name] = arguments
         self._keep_running(name, child, again, reports)
 
-    async def keep_role(self, role: Role, reports: RestartCallbacks, *options: str) -> None:
+    async def keep_role(self, role: ProcessRole, reports: RestartCallbacks, *options: str) -> None:
         """Run a row of the table of processes as with `keep`, with further options."""
         process = PROCESSES[role]
         await self.keep(process.child, [*process.arguments, *options], reports)
@@ -225,7 +237,7 @@ class Servers:
             self.home.forget_process(name)
         return output.result(child.last_line, despite_error=despite_error)
 
-    async def run_job(self, job: Job) -> str:
+    async def run_job(self, job: RegularJob) -> str:
         """Run a regular job, and return what to report about it. Raises its error."""
         self._running_jobs += 1
         try:
@@ -280,3 +292,44 @@ class Servers:
     def _note(self, name: str, pid: int) -> None:
         self._noted.add(name)
         self.home.note_process(name, pid)
+
+
+class CommandOutput:
+    """Passes each step and note to ``note``, and keeps only the outcome: a scrub reports its progress for days."""
+
+    def __init__(self, verb: str, note: Callable[[str], None]) -> None:
+        self._verb = verb
+        self._note = note
+        self._result: dict[str, Any] | None = None
+        self._error: dict[str, Any] | None = None  # unless a result followed it
+
+    def add(self, _process: str, line: str) -> None:
+        found = _object(line)
+        kind = found.get("type")
+        if kind == "result":
+            self._result, self._error = found, None
+        elif kind == "error":
+            self._error = found
+        elif kind == "note" and found.get("waiting"):
+            CALLER.get().note(Waiting(found.get("text", "")))
+        elif kind == "note":
+            self._note(with_kind(f"  {found.get('text', '')}", found))
+        elif kind == "progress" and not found.get("done"):
+            self._note(Detail(f"  {found.get('text', '')}"))
+
+    def result(self, last_line: str, *, despite_error: bool) -> dict[str, Any]:
+        """The command's result. Raises its error; with ``despite_error``, only if it has no result."""
+        if self._result is not None and (despite_error or self._error is None):
+            return self._result
+        if self._error is None:
+            raise Unavailable(f"{self._verb} returned no result: {last_line}")
+        kind = _KINDS.get(str(self._error.get("kind")), Unavailable)
+        raise kind(f"{self._verb}: {self._error.get('error')}", hint=str(self._error.get("hint", "")))
+
+
+def _object(line: str) -> dict[str, Any]:
+    """Parse a line of a command's output; empty if it is not JSON, such as a Python warning."""
+    with suppress(ValueError):
+        found = json.loads(line)
+        return dict(found) if isinstance(found, dict) else {}
+    return {}

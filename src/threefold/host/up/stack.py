@@ -1,11 +1,13 @@
 """Runs all processes of one folder: storage servers, PostgreSQL, the standby's agent, the DRaaS server and the CRM.
 
 They run the normal commands of host/process_table.py with the normal settings. The process ids are in ``run/``.
+Nothing starts beside the servers of an earlier run.
 """
 
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -13,17 +15,26 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from threefold.host.process_table import PROCESSES, Role, roles_under_up, warm_standby_folder
+import psutil
+
+from threefold.host.process_table import PROCESSES, ProcessRole, roles_under_up, warm_standby_folder
 from threefold.host.up import lost_primary
 from threefold.host.up.file_agents import local_agents
-from threefold.host.up.leftovers import refuse_if_running
 from threefold.host.up.log_files import LogPlaces
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
-from threefold.host.up.primary import LocalPrimary, Place, places_of
-from threefold.host.up.processes import Child, OnLine, accepts_connections, refuse_if_in_use, wait_until_ready
+from threefold.host.up.primary import LocalPrimary, PrimaryPlace, places_of
+from threefold.host.up.processes import (
+    Child,
+    OnLine,
+    accepts_connections,
+    refuse_if_in_use,
+    running_pid,
+    wait_until_ready,
+)
 from threefold.host.up.restarts import RestartCallbacks, report
 from threefold.host.up.servers import LocalStore, Servers
-from threefold.host.up.shutdown import stop_agent, switched_agents
+from threefold.host.up.shutdown import names_folder, stop_agent, switched_agents
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused, Unavailable
@@ -159,7 +170,7 @@ class Stack(Servers):
             self._note(PRIMARY, self.primary.pid)
         return new
 
-    def adopt_primary(self, place: Place) -> None:
+    def adopt_primary(self, place: PrimaryPlace) -> None:
         self.primary.adopt(place)
         if (pid := self.primary.pid) is not None:
             self._note(PRIMARY, pid)
@@ -188,7 +199,7 @@ class Stack(Servers):
         folder = warm_standby_folder(self.home.settings)
         if folder is None:
             return
-        child = await self._start_once(Role.STANDBY)
+        child = await self._start_once(ProcessRole.STANDBY)
         await wait_until_ready(lambda: is_locked(agent_lock(folder)), child, "it locked its folder")
 
     async def _stop_primary(self) -> None:
@@ -196,9 +207,9 @@ class Stack(Servers):
 
     async def _stop_standby(self) -> None:
         """Stop the agent, its files agents and its PostgreSQL, which would otherwise keep running."""
-        if Role.STANDBY not in self.children and not self.primary.failed_over:
+        if ProcessRole.STANDBY not in self.children and not self.primary.failed_over:
             return
-        await self.stop_process(Role.STANDBY)
+        await self.stop_process(ProcessRole.STANDBY)
         folder = warm_standby_folder(self.home.settings)
         for lock in switched_agents(*(place.folder for place in places_of(self.home))):
             stop_agent(lock)
@@ -228,7 +239,7 @@ class Stack(Servers):
         if crm is None or not self.home.settings.runs_crm:
             return
         refuse_if_in_use(crm.listen, "the CRM")
-        child = await self._start_once(Role.CRM, environment)
+        child = await self._start_once(ProcessRole.CRM, environment)
         await wait_until_ready(accepts_connections(crm.listen), child, f"it served {crm.listen}", within=_CRM_TIMEOUT_S)
 
     async def start_console(self, reports: RestartCallbacks, listen: str | None = None) -> None:
@@ -238,17 +249,17 @@ class Stack(Servers):
         """
         roles = roles_under_up(self.home)
         options = [f"--listen={listen}"] if listen else []
-        if Role.RECORDS in roles and (crm := self.home.settings.crm):
+        if ProcessRole.RECORDS in roles and (crm := self.home.settings.crm):
             options.append(f"--with-records-api={database_name(crm.dsn)}")
-        if Role.PLAN in roles:
+        if ProcessRole.PLAN in roles:
             options.append("--with-plan")
-        await self.keep_role(Role.CONSOLE, reports, *options)
+        await self.keep_role(ProcessRole.CONSOLE, reports, *options)
 
     async def start_agents(self, standbys: Sequence[str], reports: RestartCallbacks) -> None:
         """Start a files agent for each standby name, and restart it whenever it ends."""
         site = ["--site", self.primary.place.site] if self.primary.failed_over else []
         for standby in standbys:
-            arguments = [*PROCESSES[Role.FILES].arguments, "--standby", standby, *site]
+            arguments = [*PROCESSES[ProcessRole.FILES].arguments, "--standby", standby, *site]
             await self.keep(standby.removeprefix("threefold_"), arguments, reports)
 
     def start_agent_later(self, standby: str, reports: RestartCallbacks) -> None:
@@ -269,10 +280,10 @@ class Stack(Servers):
         """Start `threefold plan serve` without a console, and return when it listens."""
         address = self.home.settings.plan.listen
         refuse_if_in_use(address, "the plan's server")
-        child = await self._start_once(Role.PLAN)
+        child = await self._start_once(ProcessRole.PLAN)
         await wait_until_ready(accepts_connections(address), child, f"it served {address}", within=_CRM_TIMEOUT_S)
 
-    async def _start_once(self, role: Role, environment: Mapping[str, str] | None = None) -> Child:
+    async def _start_once(self, role: ProcessRole, environment: Mapping[str, str] | None = None) -> Child:
         """Start a row of the table of processes, without restarts."""
         process = PROCESSES[role]
         return await self._start(process.child, [*process.arguments, "--config", str(self.home.config)], environment)
@@ -287,7 +298,7 @@ class Stack(Servers):
 
     async def wait_for_failure(self) -> str:
         """Wait until a process that `up` needs has ended. Returns its name, exit code and last output."""
-        others = {Role.STANDBY, *self._restarts}  # these are restarted
+        others = {ProcessRole.STANDBY, *self._restarts}  # these are restarted
         watched = {
             asyncio.create_task(child.ended()): name for name, child in self.children.items() if name not in others
         }
@@ -316,3 +327,17 @@ class Stack(Servers):
             with suppress(OSError):  # no reason to stop the servers
                 if pid is not None and not self.home.pid_file(name).exists():
                     self._note(name, pid)
+
+
+def refuse_if_running(folder: Path) -> None:
+    """Raise Refused if a process that run/ names still works for the folder."""
+    # After a reboot, an old id may belong to this command, its shell or its watcher, which all name the folder.
+    this = psutil.Process()
+    own = {each.pid for each in (this, *this.parents(), *this.children())} | {each.id for each in this.threads()}
+    for file in sorted((folder / local_files.RUN).glob("*.pid")):
+        pid = running_pid(file)
+        if pid is not None and pid not in own and names_folder(pid, folder):
+            raise Refused(
+                f"{file.stem} of {folder} is already running, as process {pid}",
+                hint=f"threefold down {shlex.quote(str(folder))}",
+            )

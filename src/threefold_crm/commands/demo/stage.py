@@ -23,7 +23,7 @@ from rich.text import Text
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal import Terminal
-from threefold.host.process_table import Role
+from threefold.host.process_table import ProcessRole
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.output.words import duration, size
 from threefold_crm.demo.narrator import Narrator, Picture
@@ -32,8 +32,8 @@ from threefold_crm.demo.world import PRIMARY, World
 
 _WIDTH = 100
 _BARS = " ▁▂▃▄▅▆▇█"
-_NAMES = {PRIMARY: "PostgreSQL", Role.PROTECT: "DRaaS server"}
-_ORDER = (PRIMARY, Role.PROTECT, "S1", "S2", "S3")
+_NAMES = {PRIMARY: "PostgreSQL", ProcessRole.PROTECT: "DRaaS server"}
+_ORDER = (PRIMARY, ProcessRole.PROTECT, "S1", "S2", "S3")
 _STATE_TEXTS = {
     "running": "[green]● running[/]",
     "stopped": "[yellow]❚❚ stopped[/]",
