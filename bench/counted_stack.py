@@ -9,7 +9,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.host.up.processes import Child, start
+from threefold.host.up.server_process import Child, start
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable

@@ -1,4 +1,4 @@
-{{- /* The jobs of threefold/host/up/schedule.py. Each starts within "hours" after "hour". */ -}}
+{{- /* The jobs of threefold/host/up/job_schedule.py. Each starts within "hours" after "hour". */ -}}
 {{- define "threefold.jobs" -}}
 snapshot: {args: [snapshot], day: "*", hour: 0, hours: 4}
 prune: {args: [prune], day: "*", hour: 5, hours: 2}

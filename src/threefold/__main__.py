@@ -16,7 +16,7 @@ if flags := os.environ.pop("THREEFOLD_GUARD_RESIDENT", ""):
     stay(*map(int, flags.split()))
 elif source := os.environ.pop("THREEFOLD_UP_RESIDENT", ""):
     _do_without_tls()
-    from threefold.cli.up.resident import main
+    from threefold.cli.up.resident_up import main
 
     main(source)
 elif listener := os.environ.pop("THREEFOLD_CONSOLE_ASLEEP", ""):

@@ -13,7 +13,7 @@ PROGRAMS = {
     "threefold.service.backoff": "threefold.host.systemd.backoff",
     "threefold.service.local_store": "threefold.host.systemd.local_store",
     "threefold.service.trial": "threefold.host.systemd.trial",
-    "threefold.supervisor.watcher": "threefold.host.up.watcher",
+    "threefold.supervisor.watcher": "threefold.host.up.up_watcher",
     "threefold.console.jobs.runner": "threefold.features.console.jobs.runner",
     "threefold.operations.monitoring.phone_sender": "threefold.health.alerts.phone_sender",
 }

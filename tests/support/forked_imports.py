@@ -18,7 +18,7 @@ for each in (
     import_module(each.name)
 for module in (
     "threefold.features.console.jobs.runner",
-    "threefold.host.up.watcher",
+    "threefold.host.up.up_watcher",
     "threefold.storage.server.server_process",
     "uvicorn",
     "uvloop",

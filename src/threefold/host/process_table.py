@@ -90,7 +90,7 @@ class Hosting:
 
 @dataclass(frozen=True, slots=True)
 class RegularJob:
-    """A Threefold command that runs regularly, by up/schedule.py or by a timer of systemd.
+    """A Threefold command that runs regularly, by up/job_schedule.py or by a timer of systemd.
 
     It starts within ``spread`` after ``hour``, local time, daily or on the first of the month. ``retry`` is the pause
     after a failure; None waits until the next regular time.

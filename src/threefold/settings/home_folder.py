@@ -35,7 +35,7 @@ class HomeFolder:
         try:
             return any(self.storage(name).iterdir())
         except PermissionError:
-            return True  # survey.py reports the permissions
+            return True  # start_obstacles.py reports the permissions
         except OSError:
             return False
 

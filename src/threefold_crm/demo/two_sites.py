@@ -19,7 +19,7 @@ import psycopg
 from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
 from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.host.init.create import BUCKET
-from threefold.host.up.processes import Child, start
+from threefold.host.up.server_process import Child, start
 from threefold.host.up.stack import PRIMARY, Stack
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable

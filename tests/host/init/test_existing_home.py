@@ -19,7 +19,7 @@ from threefold.host.up import stack as stack_module
 from threefold.host.up.file_agents import local_agents
 from threefold.host.up.flow import start_agents
 from threefold.host.up.restarts import RestartCallbacks
-from threefold.host.up.survey import obstacles
+from threefold.host.up.start_obstacles import obstacles
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings import components, deployment_reader

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.storage.stored_data import CLOCK, KEYRING, create_stored_data
-from threefold.host.serving.log_bound import DatabaseHealer
+from threefold.host.serving.extra_snapshots import DatabaseHealer
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.reports import lost_data_signal
 from threefold.protect.reports.lost_data import DATABASE, Damage, record_integrity

@@ -14,8 +14,8 @@ from pydantic import ValidationError
 from tests.support.statuses import status_of
 from tests.support.storage.replay_inputs import MB16
 from tests.support.waiting import delay
-from threefold.host.serving import log_bound
-from threefold.host.serving.log_bound import LogBound
+from threefold.host.serving import extra_snapshots
+from threefold.host.serving.extra_snapshots import LogBound
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
@@ -33,7 +33,7 @@ LIMIT_S = 300  # 24 GB at the default rate
 
 @pytest.fixture
 def rare_polls(monkeypatch):
-    monkeypatch.setattr(log_bound, "_MAX_POLL_S", LIMIT_S)  # so that a day has fewer turns of the loop
+    monkeypatch.setattr(extra_snapshots, "_MAX_POLL_S", LIMIT_S)  # so that a day has fewer turns of the loop
 
 
 @dataclass
@@ -148,18 +148,18 @@ async def test_frequent_scheduled_snapshots_cause_no_pause():
 
 
 async def test_no_snapshot_starts_beyond_the_memory_limit_of_a_container(monkeypatch, tmp_path):
-    monkeypatch.setattr(log_bound, "room_in_limits", lambda: 190 * 10**6)
+    monkeypatch.setattr(extra_snapshots, "room_in_limits", lambda: 190 * 10**6)
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=SnapshotSection(max_memory="200MB")))
-    reason = await log_bound.SnapshotAccess(parts, ["touch", tmp_path / "started"], AsyncMock()).take()
+    reason = await extra_snapshots.SnapshotAccess(parts, ["touch", tmp_path / "started"], AsyncMock()).take()
     assert "it needs 200 MB of memory" in reason
     assert not (tmp_path / "started").exists()
 
 
 async def test_a_generous_max_memory_prevents_no_snapshot(monkeypatch):
-    monkeypatch.setattr(log_bound, "room_in_limits", lambda: 700 * 10**6)
-    monkeypatch.setattr(log_bound, "run_at_low_priority", AsyncMock(return_value=""))
+    monkeypatch.setattr(extra_snapshots, "room_in_limits", lambda: 700 * 10**6)
+    monkeypatch.setattr(extra_snapshots, "run_at_low_priority", AsyncMock(return_value=""))
     parts = SimpleNamespace(settings=SimpleNamespace(snapshot=SnapshotSection(max_memory="1GB")))
-    assert await log_bound.SnapshotAccess(parts, [], AsyncMock()).take() == ""
+    assert await extra_snapshots.SnapshotAccess(parts, [], AsyncMock()).take() == ""
 
 
 async def test_slow_snapshots_run_for_a_fifth_of_the_time():

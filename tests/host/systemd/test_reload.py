@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.service.command import write_secret
 from tests.support.sites.protect_process import until
-from threefold.host.serving.systems import Supervisor
+from threefold.host.serving.many_systems import Supervisor
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
@@ -67,7 +67,7 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> System:
     write_secret(tmp_path / "key", keyfile.encode(Keyring(bytes(32))))
     made = System(tmp_path)
     monkeypatch.setenv("THREEFOLD_PASSPHRASE", "replaces the key file")
-    monkeypatch.setattr("threefold.host.serving.systems.log_event", lambda event, **_: made.events.append(event))
+    monkeypatch.setattr("threefold.host.serving.many_systems.log_event", lambda event, **_: made.events.append(event))
     return made
 
 

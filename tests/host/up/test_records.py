@@ -10,7 +10,7 @@ import pytest
 
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.process_table import ProcessRole, roles_under_up
-from threefold.host.up.survey import obstacles
+from threefold.host.up.start_obstacles import obstacles
 from threefold.kernel.errors import BadInput
 from threefold.settings.home import Home
 

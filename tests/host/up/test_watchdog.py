@@ -15,8 +15,8 @@ from tests.support.ports import free_port
 from tests.support.waiting import run_ready_tasks, until
 from threefold.host.init.create import Ports, create_home
 from threefold.host.up import restarts
-from threefold.host.up.processes import Child, start
 from threefold.host.up.restarts import TIMEOUT_S, RestartCallbacks, Watchdog
+from threefold.host.up.server_process import Child, start
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait

@@ -21,8 +21,8 @@ from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.monitor.leader_checks import leader_checks
 from threefold.health.monitor.monitor_wiring import Monitors
 from threefold.host.init.known_systems import note_in_use
+from threefold.host.serving.extra_snapshots import DatabaseHealer, LogBound, SnapshotAccess
 from threefold.host.serving.guard_upkeep import GuardUpkeep, report_replaced
-from threefold.host.serving.log_bound import DatabaseHealer, LogBound, SnapshotAccess
 from threefold.host.serving.settings_keeper import SettingsKeeper
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError

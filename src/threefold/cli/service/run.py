@@ -7,7 +7,7 @@ from pathlib import Path
 
 from rich.table import Table
 
-from threefold.cli.service.install import folder_named, install_folder, install_services
+from threefold.cli.service.install_services import folder_named, install_folder, install_services
 from threefold.cli.service.options import (
     InstallOptions,
     InstallStorageOptions,

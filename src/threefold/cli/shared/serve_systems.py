@@ -48,7 +48,7 @@ async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Pa
 
 
 async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:
-    from threefold.host.serving.systems import Supervisor  # noqa: PLC0415 - after the lean import of structlog
+    from threefold.host.serving.many_systems import Supervisor  # noqa: PLC0415 - after the lean import of structlog
 
     async with monitoring(verb, None, listen) as monitors:
         supervisor = Supervisor(all_systems, partial(work, monitors), monitors.system, SystemClock())

@@ -18,7 +18,7 @@ from threefold.cli.up.log_printer import LogPrinter, append_to_log
 from threefold.cli.up.news import News
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.question import answer_to, may_ask
-from threefold.cli.up.resident import report_hand_over
+from threefold.cli.up.resident_up import report_hand_over
 from threefold.cli.up.shrink import Shrinker
 from threefold.cli.up.start_report import CheckFindings, existing_report, own_report, quoted, stores_report
 from threefold.cli.up.stopped import stop_report

@@ -19,7 +19,7 @@ from threefold.host.init.from_stores.successor import follows_attack, is_new
 from threefold.host.systemd.folder_services import running_services, stopped_services
 from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
-from threefold.host.up.survey import obstacles, refusal, standby_folder
+from threefold.host.up.start_obstacles import obstacles, refusal, standby_folder
 from threefold.host.up.up_lock import hold_up_lock, is_free, up_is_service
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing import text_file

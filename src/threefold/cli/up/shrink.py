@@ -1,4 +1,4 @@
-"""Turns `threefold up` into the small program of resident.py, while its servers keep running.
+"""Turns `threefold up` into the small program of resident_up.py, while its servers keep running.
 
 Commits may be waiting for those servers. So a child tries the program first, and after any failure `up` stays as it is.
 """
@@ -14,9 +14,9 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from threefold.cli.shared.output import Output
-from threefold.cli.up.resident import RESIDENT, TRIAL, UpState
+from threefold.cli.up.resident_up import RESIDENT, TRIAL, UpState
 from threefold.host.up.flow import guard_duty
-from threefold.host.up.schedule import Schedule
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock

@@ -26,9 +26,9 @@ from threefold.health.status.setup_list import SetupItem
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.up.existing_steps import ExistingPrimaryState, LastStep, recovery_steps
+from threefold.host.up.job_schedule import shown
 from threefold.host.up.own_steps import OwnPrimaryState
 from threefold.host.up.restarts import with_hint
-from threefold.host.up.schedule import shown
 from threefold.host.up.stack import Stack
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError

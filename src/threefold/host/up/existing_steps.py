@@ -38,9 +38,9 @@ from threefold.host.up.flow import (
     renew_sheet,
     snapshots_and_timeline,
 )
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.production_check import ProductionCheck
 from threefold.host.up.restarts import with_hint
-from threefold.host.up.schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable

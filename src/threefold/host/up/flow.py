@@ -22,9 +22,9 @@ from threefold.host.process_table import PROCESSES, ProcessRole, roles_under_up
 from threefold.host.systemd.unit_folder import has_guard_service
 from threefold.host.up.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.host.up.guard import GuardDuty, GuardKeeper
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.lifetime import run_until_stopped
 from threefold.host.up.restarts import RestartCallbacks, beside
-from threefold.host.up.schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
 from threefold.kernel import local_files

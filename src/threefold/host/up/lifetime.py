@@ -10,8 +10,8 @@ from typing import Any, Final
 
 from threefold.host.up import hand_over
 from threefold.host.up.guard import GuardKeeper
-from threefold.host.up.processes import Child
 from threefold.host.up.restarts import RestartCallbacks
+from threefold.host.up.server_process import Child
 from threefold.host.up.servers import Servers
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable

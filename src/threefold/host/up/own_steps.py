@@ -33,12 +33,12 @@ from threefold.host.up.flow import (
     snapshots_and_timeline,
     start_agents,
 )
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.lifetime import STOPPED_HINT
+from threefold.host.up.local_primary import PrimaryPlace, places_of
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
-from threefold.host.up.primary import PrimaryPlace, places_of
 from threefold.host.up.production_check import ProductionCheck
 from threefold.host.up.restarts import RestartCallbacks, report
-from threefold.host.up.schedule import Schedule
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
 from threefold.kernel.clock import Clock, SystemClock

@@ -26,7 +26,8 @@ from threefold.host.process_table import (
     process_of_child,
 )
 from threefold.host.up.log_files import limit_logs
-from threefold.host.up.processes import (
+from threefold.host.up.restarts import RestartCallbacks, Watchdog, WatchdogState, keep_running, report, timeout_of
+from threefold.host.up.server_process import (
     Child,
     ChildState,
     OnLine,
@@ -35,7 +36,6 @@ from threefold.host.up.processes import (
     start,
     wait_until_ready,
 )
-from threefold.host.up.restarts import RestartCallbacks, Watchdog, WatchdogState, keep_running, report, timeout_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
 from threefold.kernel.output.notes import Detail, Waiting, with_kind

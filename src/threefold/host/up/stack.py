@@ -20,10 +20,11 @@ import psutil
 from threefold.host.process_table import PROCESSES, ProcessRole, roles_under_up, warm_standby_folder
 from threefold.host.up import lost_primary
 from threefold.host.up.file_agents import local_agents
+from threefold.host.up.local_primary import LocalPrimary, PrimaryPlace, places_of
 from threefold.host.up.log_files import LogPlaces
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
-from threefold.host.up.primary import LocalPrimary, PrimaryPlace, places_of
-from threefold.host.up.processes import (
+from threefold.host.up.restarts import RestartCallbacks, report
+from threefold.host.up.server_process import (
     Child,
     OnLine,
     accepts_connections,
@@ -31,7 +32,6 @@ from threefold.host.up.processes import (
     running_pid,
     wait_until_ready,
 )
-from threefold.host.up.restarts import RestartCallbacks, report
 from threefold.host.up.servers import LocalStore, Servers
 from threefold.host.up.shutdown import names_folder, stop_agent, switched_agents
 from threefold.kernel import local_files

@@ -2,5 +2,5 @@
 
 estimate.py computes the time from sizes and rates, derives rates from a drill, and formats both. current_estimate.py
 applies the estimate to a system as it is now. replay_limit.py decides on additional snapshots, which
-host/serving/log_bound.py takes in the DRaaS server.
+host/serving/extra_snapshots.py takes in the DRaaS server.
 """

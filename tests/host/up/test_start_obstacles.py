@@ -11,7 +11,14 @@ import pytest
 
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.init.ports import port_problem
-from threefold.host.up.survey import Listener, StartObstacle, obstacles, port_obstacles, refusal, running_obstacle
+from threefold.host.up.start_obstacles import (
+    Listener,
+    StartObstacle,
+    obstacles,
+    port_obstacles,
+    refusal,
+    running_obstacle,
+)
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.home import Home
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from threefold.host.init.create import create_home
-from threefold.host.up import primary
+from threefold.host.up import local_primary
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -58,31 +58,31 @@ class _Server:
 @pytest.fixture
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
     done.clear()
-    monkeypatch.setattr(primary, "Server", _Server)
-    monkeypatch.setattr(primary, "find_binaries", lambda major, _: major)
-    monkeypatch.setattr(primary.LocalPrimary, "_prepare", lambda _: done.append("prepare"))
+    monkeypatch.setattr(local_primary, "Server", _Server)
+    monkeypatch.setattr(local_primary, "find_binaries", lambda major, _: major)
+    monkeypatch.setattr(local_primary.LocalPrimary, "_prepare", lambda _: done.append("prepare"))
     create_home(tmp_path / "crm")
     return Home.at(tmp_path / "crm")
 
 
 def test_waiting_for_a_primary_that_never_streams_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(primary, "_STREAMING_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(local_primary, "_STREAMING_TIMEOUT_S", 0.3)
     create_home(tmp_path / "crm")
-    ours = primary.LocalPrimary(Home.at(tmp_path / "crm"), SystemClock())
+    ours = local_primary.LocalPrimary(Home.at(tmp_path / "crm"), SystemClock())
     with pytest.raises(Unavailable, match=r"does not stream after 0\.3 s"):  # no server is running
         asyncio.run(ours.wait_until_streaming())
 
 
 def test_a_draas_server_that_catches_up_has_no_time_limit(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     answers = [*(("catchup", position) for position in range(1, 8)), ("streaming", 8)]
-    monkeypatch.setattr(primary, "_STREAMING_TIMEOUT_S", 0.3)
-    monkeypatch.setattr(primary.LocalPrimary, "_draas_server", lambda *_: answers.pop(0))
-    asyncio.run(primary.LocalPrimary(home, SystemClock()).wait_until_streaming())
+    monkeypatch.setattr(local_primary, "_STREAMING_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(local_primary.LocalPrimary, "_draas_server", lambda *_: answers.pop(0))
+    asyncio.run(local_primary.LocalPrimary(home, SystemClock()).wait_until_streaming())
     assert not answers
 
 
 def test_the_binaries_match_the_version_of_the_data_directory(home: Home) -> None:
-    ours = primary.LocalPrimary(home, SystemClock())
+    ours = local_primary.LocalPrimary(home, SystemClock())
     assert ours.pid is None
     home.primary.mkdir()  # a recovery created it after the object
     (home.primary / "PG_VERSION").write_text("15\n")
@@ -94,13 +94,13 @@ def test_the_binaries_match_the_version_of_the_data_directory(home: Home) -> Non
 def test_an_interrupted_creation_leaves_no_primary(home: Home, monkeypatch: pytest.MonkeyPatch, what: str) -> None:
     monkeypatch.setattr(_Server, "interrupted", what)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(primary.LocalPrimary(home, SystemClock()).start())
+        asyncio.run(local_primary.LocalPrimary(home, SystemClock()).start())
     assert check_primary_folder(home.primary) is FolderContents.NOTHING
     assert what != "stop" or done[-1].startswith("kill")  # nothing is left running
 
     done.clear()
     monkeypatch.setattr(_Server, "interrupted", "")
-    assert asyncio.run(primary.LocalPrimary(home, SystemClock()).start())
+    assert asyncio.run(local_primary.LocalPrimary(home, SystemClock()).start())
     draft = "primary.threefold-new"
     assert done == [f"initdb {draft}", f"start {draft}", "prepare", f"stop {draft}", "start primary"]
     assert check_primary_folder(home.primary) is FolderContents.DATABASE
@@ -110,7 +110,7 @@ def test_an_interrupted_creation_leaves_no_primary(home: Home, monkeypatch: pyte
 def test_the_primarys_folder_may_be_a_symbolic_link(home: Home, tmp_path: Path) -> None:
     (tmp_path / "disk" / "database").mkdir(parents=True)
     home.primary.symlink_to(tmp_path / "disk" / "database")
-    assert asyncio.run(primary.LocalPrimary(home, SystemClock()).start())
+    assert asyncio.run(local_primary.LocalPrimary(home, SystemClock()).start())
     assert (tmp_path / "disk" / "database" / "PG_VERSION").exists()
     assert [each.name for each in (tmp_path / "disk").iterdir()] == ["database"]
 
@@ -124,8 +124,8 @@ def test_a_server_that_was_already_running_is_not_stopped(home: Home, monkeypatc
             super().__init__(*arguments, **more)
             self.pid = 7
 
-    monkeypatch.setattr(primary, "Server", RunningServer)
-    ours = primary.LocalPrimary(home, SystemClock())
+    monkeypatch.setattr(local_primary, "Server", RunningServer)
+    ours = local_primary.LocalPrimary(home, SystemClock())
     asyncio.run(ours.start())
     asyncio.run(ours.stop())
     assert done == ["start primary"]

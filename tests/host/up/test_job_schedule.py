@@ -12,8 +12,8 @@ from tests.support.virtual_time import virtual_time
 from tests.support.waiting import forever
 from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillSchedule
 from threefold.host.process_table import JOBS, RegularJob
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.restarts import RestartCallbacks
-from threefold.host.up.schedule import Schedule
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait

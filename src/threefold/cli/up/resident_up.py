@@ -27,11 +27,11 @@ from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.host.up import hand_over
 from threefold.host.up.guard import GuardDuty, GuardKeeper
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.lifetime import run_until_stopped
 from threefold.host.up.log_files import LogPlaces
-from threefold.host.up.processes import InheritedProcess, OnLine
 from threefold.host.up.restarts import RestartCallbacks, beside
-from threefold.host.up.schedule import Schedule
+from threefold.host.up.server_process import InheritedProcess, OnLine
 from threefold.host.up.servers import Servers, ServersState
 from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock

@@ -18,10 +18,10 @@ import pytest
 from tests.support.forked import Forked
 from tests.support.waiting import until
 from threefold.cli.shared.output import Output
-from threefold.cli.up import resident
+from threefold.cli.up import resident_up
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.up import hand_over, shutdown
-from threefold.host.up.processes import running_pid
+from threefold.host.up.server_process import running_pid
 from threefold.host.up.up_lock import is_free
 from threefold.settings.home_folder import HomeFolder
 
@@ -37,7 +37,7 @@ from threefold.cli.up import foreground, shrink
 from threefold.kernel.clock import SystemClock
 from threefold.settings.home import Home
 from threefold.host.up.restarts import RestartCallbacks
-from threefold.host.up.schedule import Schedule
+from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.up_lock import hold_up_lock
 home, output = Home.at(Path(sys.argv[1])), Output(as_json=True)
 reports = RestartCallbacks(output.warn, output.note)
@@ -140,7 +140,7 @@ async def test_it_stays_as_it_is_if_the_small_program_is_unusable(tmp_path: Path
 def test_its_stop_names_the_commands_also_with_invalid_settings(tmp_path: Path, capsys: pytest.CaptureFixture) -> None:
     home = HomeFolder(tmp_path)
     home.config.write_text("[")
-    resident._report_end(SimpleNamespace(home=home, dsn="", output=Output()))
+    resident_up._report_end(SimpleNamespace(home=home, dsn="", output=Output()))
     printed = capsys.readouterr().out
     assert "unknown" in printed
     assert "--release" in printed
