@@ -47,7 +47,7 @@ def _shorten_margin(module: ModuleType) -> None:
 
 
 _CHANGES: Final[dict[str, Callable[[ModuleType], None]]] = {
-    "threefold.host.process_table": lambda module: _replace(module.Job, "next_after", _next_after),
+    "threefold.host.process_table": lambda module: _replace(module.RegularJob, "next_after", _next_after),
     "threefold.protect.leader.epoch_leader": lambda module: _replace(module, "_MAX_EPOCH_S", _days()[1]),
     "threefold.upkeep.prune.reachability": lambda module: _replace(module, "FORK_BYTES", _FORK_BYTES),
     "threefold.storage.files.choice": _shorten_margin,

@@ -123,7 +123,7 @@ class InstallStorageOptions(UnitOptions, work="run:install_storage"):
     ] = None
 
 
-class InstallDatabaseOptions(SystemOptions, work="database:install_database"):
+class InstallDatabaseOptions(SystemOptions, work="install_database:install_database"):
     """Let systemd run a recovered PostgreSQL, now and after each reboot.
 
     As root, `recover --start --production` does this by itself. A running server is restarted once, and runs as before

@@ -2,7 +2,7 @@
 
 Each child has its own session, so that Ctrl-C in the terminal reaches only this process, which then stops the children
 in order. Their output is passed on line by line, or is written to a file if they may outlive this process. This module
-restarts nothing: restarts.py does, and restarts.py finds the children that are frozen.
+restarts nothing: restarts.py does, and also finds the children that are frozen.
 """
 
 from __future__ import annotations
