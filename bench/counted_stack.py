@@ -9,8 +9,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from threefold.host.up.server_process import Child, start
 from threefold.host.up.stack import Stack
+from threefold.host.up.supervised_child import Child, start
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.settings.home import Home

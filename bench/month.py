@@ -31,7 +31,7 @@ import psycopg
 from bench import short_days
 from bench.month_figures import Sample, Trend, take_sample, trends
 from threefold.host.init.create import free_ports
-from threefold.host.up.server_process import Child, start, wait_until_ready
+from threefold.host.up.supervised_child import Child, start, wait_until_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.binaries import find_binaries

@@ -14,7 +14,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import until
 from threefold.health.requirements.queries import judge, query_primary, try_replication
-from threefold.host.up.server_process import accepts_connections
+from threefold.host.up.supervised_child import accepts_connections
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.finding import Severity
 from threefold.postgres import pooler

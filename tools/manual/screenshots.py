@@ -16,7 +16,7 @@ from tests.support.undo.server import commit
 from tests.system.browser.conftest import FLAGS, chromium
 
 from threefold.features.console.access_links import ConsoleRole, Links, last_url
-from threefold.host.up.server_process import accepts_connections
+from threefold.host.up.supervised_child import accepts_connections
 from threefold.settings.home import Home
 
 IMAGES = Path(__file__).parents[2] / "docs/images"

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from datetime import timedelta
 from pathlib import Path
 
-from threefold.host.up.server_process import Child, start
+from threefold.host.up.supervised_child import Child, start
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader

@@ -21,7 +21,7 @@ from typing import Any, Final, cast
 
 from threefold.features.calls.switch_record import Centre
 from threefold.host.init.create import free_ports
-from threefold.host.up.server_process import Child, accepts_connections, wait_until_ready
+from threefold.host.up.supervised_child import Child, accepts_connections, wait_until_ready
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.protocols.webhook_signature import verify_signature

@@ -19,8 +19,8 @@ import psycopg
 from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
 from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.host.init.create import BUCKET
-from threefold.host.up.server_process import Child, start
 from threefold.host.up.stack import PRIMARY, Stack
+from threefold.host.up.supervised_child import Child, start
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server

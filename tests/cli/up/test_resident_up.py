@@ -21,7 +21,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up import resident_up
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.up import hand_over, shutdown
-from threefold.host.up.server_process import running_pid
+from threefold.host.up.supervised_child import running_pid
 from threefold.host.up.up_lock import is_free
 from threefold.settings.home_folder import HomeFolder
 

@@ -22,7 +22,7 @@ from tests.support.service.command import write_certificate, write_secret
 from tests.support.service.host import http_get
 from tests.support.sites.protect_process import Site, site, until
 from threefold.host.systemd.units import values_of
-from threefold.host.up.server_process import accepts_connections
+from threefold.host.up.supervised_child import accepts_connections
 
 PAGE = "docs/howto/run-as-a-service.md"
 UNITS = "/etc/systemd/system"

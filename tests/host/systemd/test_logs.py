@@ -14,7 +14,7 @@ from tests.support.ports import free_port
 from tests.support.processes import HANG_S, until
 from tests.support.service.command import python, threefold, write_secret
 from threefold.cli.shared.log_mode import SERVERS
-from threefold.host.up.server_process import accepts_connections
+from threefold.host.up.supervised_child import accepts_connections
 from threefold.kernel.process.log_format import FORMATS, read_error
 
 # `storage serve`, with every kind of output in place of serving.

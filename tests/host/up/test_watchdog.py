@@ -16,8 +16,8 @@ from tests.support.waiting import run_ready_tasks, until
 from threefold.host.init.create import Ports, create_home
 from threefold.host.up import restarts
 from threefold.host.up.restarts import TIMEOUT_S, RestartCallbacks, Watchdog
-from threefold.host.up.server_process import Child, start
 from threefold.host.up.stack import Stack
+from threefold.host.up.supervised_child import Child, start
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.settings.home import Home

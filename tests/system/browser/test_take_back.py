@@ -21,7 +21,7 @@ from tests.support.processes import Process
 from tests.support.undo.server import commit, result_of
 from tests.support.waiting import HANG_S, until
 from threefold.host.init.create import create_home, ports_with
-from threefold.host.up.server_process import accepts_connections
+from threefold.host.up.supervised_child import accepts_connections
 from threefold.settings.home import Home
 from threefold_crm.pages.admin import take_back
 

@@ -31,8 +31,8 @@ from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.lifetime import run_until_stopped
 from threefold.host.up.log_files import LogPlaces
 from threefold.host.up.restarts import RestartCallbacks, beside
-from threefold.host.up.server_process import InheritedProcess, OnLine
 from threefold.host.up.servers import Servers, ServersState
+from threefold.host.up.supervised_child import InheritedProcess, OnLine
 from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process import log_format

@@ -11,8 +11,8 @@ from typing import Any, Final
 from threefold.host.up import hand_over
 from threefold.host.up.guard import GuardKeeper
 from threefold.host.up.restarts import RestartCallbacks
-from threefold.host.up.server_process import Child
 from threefold.host.up.servers import Servers
+from threefold.host.up.supervised_child import Child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.process_image import unblock_stop_signals

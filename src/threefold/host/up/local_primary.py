@@ -20,7 +20,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
-from threefold.host.up.server_process import accepts_connections
+from threefold.host.up.supervised_child import accepts_connections
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.atomic_file import sync_folder

@@ -26,7 +26,7 @@ from typing import Any, Final
 import psutil
 
 from threefold.host.process_table import WATCHDOG_S, process_of_child
-from threefold.host.up.server_process import Child
+from threefold.host.up.supervised_child import Child
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import first_line

@@ -27,7 +27,7 @@ from threefold.host.process_table import (
 )
 from threefold.host.up.log_files import limit_logs
 from threefold.host.up.restarts import RestartCallbacks, Watchdog, WatchdogState, keep_running, report, timeout_of
-from threefold.host.up.server_process import (
+from threefold.host.up.supervised_child import (
     Child,
     ChildState,
     OnLine,

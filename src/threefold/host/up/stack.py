@@ -24,7 +24,9 @@ from threefold.host.up.local_primary import LocalPrimary, PrimaryPlace, places_o
 from threefold.host.up.log_files import LogPlaces
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder, is_active, wants_recovery
 from threefold.host.up.restarts import RestartCallbacks, report
-from threefold.host.up.server_process import (
+from threefold.host.up.servers import LocalStore, Servers
+from threefold.host.up.shutdown import names_folder, stop_agent, switched_agents
+from threefold.host.up.supervised_child import (
     Child,
     OnLine,
     accepts_connections,
@@ -32,8 +34,6 @@ from threefold.host.up.server_process import (
     running_pid,
     wait_until_ready,
 )
-from threefold.host.up.servers import LocalStore, Servers
-from threefold.host.up.shutdown import names_folder, stop_agent, switched_agents
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import is_locked

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from tests.support.waiting import HANG_S, until
-from threefold.host.up.server_process import Child, accepts_connections, refuse_if_in_use, start, wait_until_ready
+from threefold.host.up.supervised_child import Child, accepts_connections, refuse_if_in_use, start, wait_until_ready
 from threefold.kernel.errors import Refused, Unavailable
 
 
