@@ -53,7 +53,7 @@ class LinksOptions(SystemOptions, work="links:links"):
     """
 
 
-class MailInOptions(SystemOptions, work="mail:mail_in"):
+class MailInOptions(SystemOptions, work="piped_mail:mail_in"):
     """File one e-mail message as an issue or an answer. A message that is given twice is filed once.
 
     Exits with 75 unless the message is certainly saved, so that a mail server keeps it and tries again.
