@@ -253,14 +253,28 @@ def _error_response(status: int, about: str) -> dict[str, Any]:
     return response
 
 
-class _StableNames(GenerateJsonSchema):
-    """Keeps the names of the schemas as released, because generated clients name their types after them.
+# The released names of the schemas whose classes have another name. The two called "Listed" were released with a path.
+_RELEASED_NAMES: Final = {
+    "BatchResult": "Batch",
+    "CaseQueue": "Queue",
+    "ImportFault": "Fault",
+    "IncidentResponse": "Incident",
+    "IntakeResponse": "Intake",
+    "ListedBatch": "threefold.crm.api.batches.Listed",
+    "ListedImport": "threefold.crm.api.imports.Listed",
+    "SavedView": "View",
+    "TimelineChange": "Entry",
+    "UserRole": "Role",
+    "WatchRequest": "Watch",
+    "WebhookSubscription": "Webhook",
+}
 
-    If two models have the same name, pydantic puts their module's path before it.
-    """
+
+class _StableNames(GenerateJsonSchema):
+    """Keeps the names of the schemas as released, because generated clients name their types after them."""
 
     def normalize_name(self, name: str) -> str:
-        return super().normalize_name(name.replace("threefold_crm.", "threefold.crm."))
+        return super().normalize_name(_RELEASED_NAMES.get(name, name))
 
 
 def build_document(operations: Sequence[Operation]) -> dict[str, Any]:
@@ -268,6 +282,9 @@ def build_document(operations: Sequence[Operation]) -> dict[str, Any]:
     refs, definitions = models_json_schema(
         _used_models(operations), ref_template="#/components/schemas/{model}", schema_generator=_StableNames
     )
+    for schema in definitions.get("$defs", {}).values():
+        if released := _RELEASED_NAMES.get(schema.get("title")):
+            schema["title"] = released.rpartition(".")[2]
     by_name = {operation.name: operation for operation in operations}
     paths: dict[str, dict[str, Any]] = {}
     for operation in operations:

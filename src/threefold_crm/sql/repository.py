@@ -33,7 +33,7 @@ from threefold_crm.model.validation import nullable
 from threefold_crm.request_context import Change, Connection, Row, Tx
 from threefold_crm.sql import matching
 from threefold_crm.sql.locks import RANK
-from threefold_crm.sql.matching import Condition as Condition  # noqa: PLC0414 - part of this interface
+from threefold_crm.sql.matching import Condition
 
 # Records that are deleted and restored together with their parent: (record type, column that refers to the parent).
 CHILDREN: Final[Mapping[str, tuple[tuple[str, str], ...]]] = {

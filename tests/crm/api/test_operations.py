@@ -24,3 +24,9 @@ def test_every_declared_handler_is_served() -> None:
 def test_schemas_keep_their_released_names() -> None:
     names = [name for name in api.document()["components"]["schemas"] if "threefold" in name]
     assert names == ["threefold__crm__api__batches__Listed", "threefold__crm__api__imports__Listed"]
+
+
+def test_schemas_of_renamed_classes_keep_their_released_names_and_titles() -> None:
+    schemas = api.document()["components"]["schemas"]
+    names = ["Batch", "Entry", "Fault", "Incident", "Intake", "Queue", "Role", "View", "Watch", "Webhook"]
+    assert [schemas[name]["title"] for name in names] == names

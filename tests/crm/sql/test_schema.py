@@ -25,8 +25,8 @@ from threefold_crm.model.validation import nullable
 from threefold_crm.records import search
 from threefold_crm.records import service as records
 from threefold_crm.sql import repository
+from threefold_crm.sql.matching import Condition
 from threefold_crm.sql.migrate import Migration, crm_set, migrate
-from threefold_crm.sql.repository import Condition
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -20,8 +20,6 @@ from threefold_crm.notifications import events
 from threefold_crm.pages import forms, record_forms
 from threefold_crm.pages.employee.answering import run_change
 from threefold_crm.pages.employee.record import record_response
-
-# type: ignore[attr-defined]
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold_crm.records import attachments, merge, related
