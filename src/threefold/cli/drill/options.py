@@ -68,7 +68,7 @@ class DrillRunOptions(KeyOptions, work="run:run"):
     ] = False
 
 
-class ScheduleOptions(KeyOptions, work="schedule:schedule"):
+class ScheduleOptions(KeyOptions, work="run_schedule:schedule"):
     """Show or set how often drills are due, and show how they start without attention.
 
     By default a drill is due twice a year. A daily `threefold drill run --if-due` starts it: the timer of `threefold
@@ -91,7 +91,7 @@ class ScheduleOptions(KeyOptions, work="schedule:schedule"):
     ] = None
 
 
-class DrillListOptions(KeyOptions, work="listing:list_reports"):
+class DrillListOptions(KeyOptions, work="list_reports:list_reports"):
     """Show the drills with their results, the trend, and when the next one is due.
 
     It shows the reports in the stores and those in this machine's folder.

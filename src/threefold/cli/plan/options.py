@@ -20,7 +20,7 @@ IncidentId = Annotated[
 ]
 
 
-class PlanServeOptions(KeyOptions, work="serve:serve"):
+class PlanServeOptions(KeyOptions, work="serve_plan:serve"):
     """Keep the CRM's plan in the stores, and serve it with the incidents.
 
     Run it at the second site. It also starts and serves when the database is gone. It opens an incident when the active

@@ -156,7 +156,7 @@ class RecordsRestoreOptions(RecordsOptions, work="run:restore"):
     rows: Rows = None
 
 
-class RecordsServeOptions(RecordsOptions, work="serve:serve"):
+class RecordsServeOptions(RecordsOptions, work="serve_records:serve"):
     """Serve pages that find a wrong change, preview its undo, and apply it.
 
     Prints an access link, which is valid until the command ends. Keep it secret: it permits reading and changing the
