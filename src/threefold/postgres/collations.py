@@ -1,9 +1,9 @@
 """Builds the SQL that detects collations which sort differently here, and repairs what depends on them. Pure.
 
-**Measuring.**
-A collation's name and version do not determine its order. Alpine's C library calls its order ``en_US.utf8``, sorts by
-bytes and has no version, and two versions of glibc often sort alike. So a collation is described by two digests of what
-it does with a fixed list of words: how it sorts them, and how it changes their case and classifies their letters.
+**Measuring.** A collation's name and version do not determine its order. Alpine's C library calls its order
+``en_US.utf8``, sorts by bytes and has no version, and two versions of glibc often sort alike. So a collation is
+described by two digests of what it does with a fixed list of words: how it sorts them, and how it changes their case
+and classifies their letters.
 
 The list is part of the stored format (docs/reference/format-vault.md). With another list, every stored digest would
 differ, and every recovery would rebuild its indexes.

@@ -4,9 +4,8 @@ libpq tries one host after the other, so a host that hangs delays every connecti
 writable server. Here each host has a task and a connection of its own, and host_choice.py decides. With one host there
 is nothing to choose, and only `survey` asks it.
 
-Each host is asked for its role, cluster and timeline.
-A server whose sessions are used up still accepts replication connections, and commits wait for ours. So a host that
-refuses a session is asked over a replication connection.
+Each host is asked for its role, cluster and timeline. A server whose sessions are used up still accepts replication
+connections, and commits wait for ours. So a host that refuses a session is asked over a replication connection.
 """
 
 from __future__ import annotations

@@ -6,10 +6,10 @@ Each change is a new document with a higher number. The object key is authentica
 neither invent a document nor offer an old one under a new number. It can only hide documents. The reader therefore
 asks every store for its newest authentic one, takes the newest of these, and names each store that lacks it.
 
-The copy has the values of the file and the environment, without secrets.
-A holder of the master key and one store must not gain the other two. So the copy has references, and never what they
-refer to. It has no comments. A value that contains an access key all the same, such as a drill's command, is replaced
-by `WITHHELD`, and so is a value with a password in a URL, and the address of a phone.
+The copy has the values of the file and the environment, without secrets. A holder of the master key and one store must
+not gain the other two. So the copy has references, and never what they refer to. It has no comments. A value that
+contains an access key all the same, such as a drill's command, is replaced by `WITHHELD`, and so is a value with a
+password in a URL, and the address of a phone.
 """
 
 from __future__ import annotations

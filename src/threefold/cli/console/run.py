@@ -1,8 +1,8 @@
 """`threefold console`: serves the console, or prints its links.
 
-A console that runs under systemd or `threefold up` frees its memory while it is not used.
-The process becomes the program of asleep.py, and at the next connection the console again. It keeps its id, its port
-and its lock. So its supervisor sees no change, and a browser only waits for the start.
+A console that runs under systemd or `threefold up` frees its memory while it is not used. The process becomes the
+program of asleep.py, and at the next connection the console again. It keeps its id, its port and its lock. So its
+supervisor sees no change, and a browser only waits for the start.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """`threefold files run`: runs the files agent.
 
-The agent starts again, within its process, when its settings, its keys or the members have changed.
-Commits may wait for the agent, so it follows a key rotation or a store replacement without an operator's restart. Each
-start scans the folders, so changes of other settings are ignored. An idle agent only reads local files.
+The agent starts again, within its process, when its settings, its keys or the members have changed. Commits may wait
+for the agent, so it follows a key rotation or a store replacement without an operator's restart. Each start scans the
+folders, so changes of other settings are ignored. An idle agent only reads local files.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""`threefold upgrade`: the steps of an upgrade of Threefold or of the protected PostgreSQL.
-
-An argument ``programs`` is the release that this host has of each major version.
-"""
+"""`threefold upgrade`: the steps of an upgrade of Threefold or of the protected PostgreSQL."""
 
 from __future__ import annotations
 
@@ -48,6 +45,7 @@ _FINISH_POLL_S: Final = 1.0
 
 
 def _check_facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> dict[str, Any]:
+    """Return the JSON of `upgrade check`. ``programs`` has the release that this host has of each major version."""
     return {
         "threefold": {
             "version": version(),
@@ -79,6 +77,7 @@ def _held_back(processes: Sequence[KnownProcess]) -> dict[str, list[str]]:
 
 
 def _check_lines(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> Iterator[RenderableType]:
+    """Yield the text of `upgrade check`, for the same arguments as `_check_facts`."""
     yield _processes(seen.processes)
     own = threefold_steps(seen.processes, version())
     if held := _held_back(seen.processes):

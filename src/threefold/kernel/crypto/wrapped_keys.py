@@ -141,7 +141,7 @@ def likely_typing_error(text: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Passphrase:
-    """A passphrase for a wrapped key. ``text`` is what the user typed (wrapped_keys.py)."""
+    """A passphrase for a wrapped key. ``text`` is what the user typed."""
 
     text: str = field(repr=False)
     page: str = field(default="", repr=False)  # the whole file, because a passphrase may be on several lines

@@ -1,8 +1,8 @@
 """Reads a file of environment variables, such as the threefold.env from which a folder's services get their secrets.
 
-Its lines have the form ``VARIABLE='value'``.
-People write such a file as they would for a shell. So ``export``, a comment after the value, a byte order mark and all
-line ends are accepted. A line whose meaning is in doubt gets a *fault*, which never quotes it: it may be a secret.
+Its lines have the form ``VARIABLE='value'``. People write such a file as they would for a shell. So ``export``, a
+comment after the value, a byte order mark and all line ends are accepted. A line whose meaning is in doubt gets a
+*fault*, which never quotes it: it may be a secret.
 
 systemd's ``EnvironmentFile`` drops a line with ``export`` or a byte order mark, and takes a comment for a part of the
 value (src/basic/env-file.c). In a file that systemd reads, these are faults too.
@@ -132,7 +132,7 @@ def _other_line(number: int, text: str) -> VariableLine:
 def read_variables(file: Path, *, for_systemd: bool = False) -> dict[str, str]:
     """Return the variables of a file; none if it does not exist. Raises Refused, and BadInput for a faulty line.
 
-    ``for_systemd`` says that a unit names the file as its ``EnvironmentFile`` (variables_file.py).
+    ``for_systemd`` says that a unit names the file as its ``EnvironmentFile``.
     """
     return usable_variables(file, _raise, for_systemd=for_systemd)
 

@@ -5,9 +5,9 @@ psql, date(1), JavaScript and our own commands print, month names in English and
 meanings (03/04/2026) and a time without a zone are refused, with examples of how to write them.
 `datetime.fromisoformat` is not used: it reads 20261218113000Z as 13:00 and 10.15 as 10:00.
 
-The zone after a time is an offset, a name such as Europe/Berlin, or an abbreviation such as CET.
-An abbreviation is accepted only if it has a single offset at that time in the time zone database. For example, CST is
-used in Chicago, Havana and Shanghai, and EST in July may mean the local time in New York.
+The zone after a time is an offset, a name such as Europe/Berlin, or an abbreviation such as CET. An abbreviation is
+accepted only if it has a single offset at that time in the time zone database. For example, CST is used in Chicago,
+Havana and Shanghai, and EST in July may mean the local time in New York.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
 """Deals with a replication slot that cannot be used, because it is invalidated or still occupied.
 
-**Invalidated.** Such a slot keeps no WAL and cannot be used again.
-The replication protocol does not report this, since an invalidated slot may still have a restart LSN. The view
-pg_replication_slots does (PostgreSQL documentation; ``invalidation_reason`` exists since version 17).
+**Invalidated.** Such a slot keeps no WAL and cannot be used again. The replication protocol does not report this, since
+an invalidated slot may still have a restart LSN. The view pg_replication_slots does (PostgreSQL documentation;
+``invalidation_reason`` exists since version 17).
 
-**Occupied.**
-When a DRaaS server is suspended or its machine fails, the primary does not notice that the connection is dead. The slot
-stays in use until wal_sender_timeout (60 s by default), and every commit waits. The DRaaS server that has ended the
-earlier one's epoch therefore terminates the connection. A role may terminate its own sessions without further
-permissions (PostgreSQL documentation, pg_terminate_backend).
+**Occupied.** When a DRaaS server is suspended or its machine fails, the primary does not notice that the connection is
+dead. The slot stays in use until wal_sender_timeout (60 s by default), and every commit waits. The DRaaS server that
+has ended the earlier one's epoch therefore terminates the connection. A role may terminate its own sessions without
+further permissions (PostgreSQL documentation, pg_terminate_backend).
 """
 
 from __future__ import annotations

@@ -4,9 +4,9 @@ A promotion begins a new timeline and writes a ``.history`` file with its ancest
 timeline, the LSN where the next one forked off, and the reason. A timeline number does not identify a history: two
 nodes may both create timeline 2. The epochs of the log decide which of them counts.
 
-A timeline can be left on purpose, before the end of the log.
-`threefold recover` appends `CHOSEN_END` to the new timeline's history file when the user names a target. PostgreSQL
-copies that file into those of later timelines, so the line refers only to the entry above it.
+A timeline can be left on purpose, before the end of the log. `threefold recover` appends `CHOSEN_END` to the new
+timeline's history file when the user names a target. PostgreSQL copies that file into those of later timelines, so the
+line refers only to the entry above it.
 """
 
 from __future__ import annotations

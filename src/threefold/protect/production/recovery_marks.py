@@ -22,7 +22,7 @@ _MIN_SEGMENT_BYTES: Final = 2**20
 
 
 def recovery_mark(server: str, moment: Moment, made_at: datetime, *, confirmed_early: bool = False) -> str:
-    """Return the line that records a recovery, with the fields of `Recovery`.
+    """Return the line that records a recovery, with the fields of `RecoveryRecord`.
 
     It leaves out the moment's own history, because PostgreSQL reads lines of at most 1,023 bytes.
     """

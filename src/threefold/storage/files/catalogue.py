@@ -4,7 +4,8 @@ Prune deletes what a newer manifest has replaced, so a reader of an older one co
 After it has read the journal, the reader therefore checks by key that no newer manifest exists, or else starts again.
 
 If all stores have lost a piece of the newest manifest, the agent *sets it aside*: it writes one without those versions,
-which names the old one in `Summary.lost`. Should the pieces return, as after `store unhide`, readers use them again.
+which names the old one in `JournalSummary.lost`. Should the pieces return, as after `store unhide`, readers use them
+again.
 """
 
 from __future__ import annotations

@@ -8,8 +8,8 @@
 The header is a line of JSON. In an entry, the chunk table and the versions follow it. So the journal can be read
 without the files' content, and a small file is stored with one request.
 
-Besides versions, the journal records *notices*: the limits of the set's protection, and its volumes.
-A build from before these records ignores them, and a manifest that it writes drops them.
+Besides versions, the journal records *notices*: the limits of the set's protection, and its volumes. A build from
+before these records ignores them, and a manifest that it writes drops them.
 """
 
 from __future__ import annotations

@@ -3,9 +3,9 @@
     async with in_background(store, len(body)):
         await store.create(key, body)
 
-On a narrow line, each store gets one large create at a time (uplink.py), and those that commits wait for come first.
-A create that has begun is slowed down instead of cancelled, so that none of its bytes is sent twice. Processes do not
-know each other: a background create yields to any queue on the uplink (uplink.py), whatever has caused it.
+On a narrow line, each store gets one large create at a time, and those that commits wait for come first. A create that
+has begun is slowed down instead of cancelled, so that none of its bytes is sent twice. Processes do not know each
+other: a background create yields to any queue on the uplink (uplink.py), whatever has caused it.
 
 All systems of a process use the same uplink, so there is one `Line` for each event loop. It has a timer only while
 there are transfers.

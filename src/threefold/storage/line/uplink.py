@@ -1,15 +1,15 @@
 """Decides how the uploads to a store share the line, so that commits do not queue behind them. Pure.
 
-**How fast they may send.**
-TCP fills the queue in front of the narrowest link, and each commit waits in that queue. The queue shows as a round-trip
-time above the minimum. A busy store raises that time too, but only briefly: its kernel delays an acknowledgement.
+**How fast they may send.** TCP fills the queue in front of the narrowest link, and each commit waits in that queue. The
+queue shows as a round-trip time above the minimum. A busy store raises that time too, but only briefly: its kernel
+delays an acknowledgement.
 
 Each store has its own limit, because one at the site does not use the uplink. An upload always finishes, because it
 keeps a share of its best throughput whatever fills the link. Rates are bytes per second.
 
-**Whether they take turns.** That follows from the speed of the earlier creates.
-A low rate alone may come from the distance, which concurrent requests overcome. So the line counts as *narrow* only if
-the rate is very low, or if a create has also met a queue or lost packets. Until it is measured, it counts as narrow.
+**Whether they take turns.** That follows from the speed of the earlier creates. A low rate alone may come from the
+distance, which concurrent requests overcome. So the line counts as *narrow* only if the rate is very low, or if a
+create has also met a queue or lost packets. Until it is measured, it counts as narrow.
 """
 
 from __future__ import annotations

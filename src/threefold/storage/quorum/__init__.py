@@ -16,7 +16,7 @@ Later, builder.py joins the settled entries into segments of 16 MiB, bundles.py 
 trim.py deletes the entries that are in segments.
 
 **When each store gets its copy.** No invariant depends on this. dispatcher.py keeps a queue for each store
-(send_queue.py), and line_budget.py limits the bytes in flight. The third store can get batches (third_copy.py), or rest
+(send_queue.py), and line_budget.py limits the bytes in flight. The third store can get batches, or rest
 (third_copy.py). If it charges for writes, it gets short bundles (short_bundles.py), which bundled_slots.py reads.
 
 **A new leader.** leader_change.py has the order of the steps. store_status.py finds the stores that vote, claim.py

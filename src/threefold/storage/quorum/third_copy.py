@@ -1,14 +1,14 @@
 """Decides when the third store gets its copies: at once, in batches, or only after the two others. Pure.
 
-**Batches.**
-A commit needs two stores. While entries follow each other closely, the store that answered last gets several entries
-at once, and syncs its disk once for them. To the protocol it is a slow store, so no invariant depends on this module.
+**Batches.** A commit needs two stores. While entries follow each other closely, the store that answered last gets
+several entries at once, and syncs its disk once for them. To the protocol it is a slow store, so no invariant depends
+on this module.
 
 Batching ends at once when an entry is late or a request fails, and after `BatchLimits.choice_s`. All three stores then
 get each entry again, until the slowest one is known anew.
 
-**Resting.** A store that *rests* gets an entry only after the two others have settled it.
-A store rests for one of two reasons:
+**Resting.** A store that *rests* gets an entry only after the two others have settled it. It rests for one of two
+reasons:
 
 - It charges for writes, and the other two are about as fast. It is *spared*, and gets short bundles (short_bundles.py).
 - The line is full. Two copies then arrive a third sooner than three, and the third copy follows.
@@ -28,7 +28,7 @@ from typing import Final
 from threefold.storage.quorum.constants import QUORUM, STORES
 from threefold.storage.terms import StoreTerms, is_about_as_fast, may_lag, seems_at_site, worth_sparing
 
-_WEIGHT: Final = 1 / 8  # of a new sample in the smoothed latency
+_WEIGHT: Final = 1 / 8  # of a new sample in a smoothed latency
 _FIRST_SAMPLES: Final = 3
 _MIN_SAMPLES: Final = 8  # for a comparison of stores
 _JITTER_S: Final = 0.05  # what a busy machine adds to an answer

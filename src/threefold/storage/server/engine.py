@@ -13,8 +13,8 @@ durable, and a new object can be read only when it is durable.
 By default, an object is small if it has up to 256 KiB. A start removes unfinished uploads. Keys never become file
 names.
 
-A full disk has a reserve (``--min-free``).
-`threefold prune` has to write before it may delete. Only its objects may use the reserve, so the log cannot use it up.
+A full disk has a reserve (``--min-free``). `threefold prune` has to write before it may delete. Only its objects may
+use the reserve, so the log cannot use it up.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class EngineOptions:
 
     ``journal_file_bytes`` is the size of one journal file. An object larger than ``inline_bytes_max`` gets a file of
     its own. With less free space than ``min_free_bytes``, puts are refused. Deletes, compaction and restarts use that
-    reserve, and so do the objects that a prune writes before it deletes (engine.py).
+    reserve, and so do the objects that a prune writes before it deletes (`usable_reserve`).
     """
 
     journal_file_bytes: int = 16 << 20

@@ -1,9 +1,9 @@
 """An open journal file. It is durable before its first use, and bodies in the page cache are read without blocking.
 
-Its link count is read without its timestamps.
-After fstat has returned a file's timestamps, Linux 6.13 and newer give its next write an exact one
-(Documentation/filesystems/multigrain-ts.rst). The inode then changes with each batch of the journal, and a write with
-its fdatasync took 130 instead of 95 µs. statx(2) can ask for the link count alone; Python has no binding before 3.15.
+Its link count is read without its timestamps. After fstat has returned a file's timestamps, Linux 6.13 and newer give
+its next write an exact one (Documentation/filesystems/multigrain-ts.rst). The inode then changes with each batch of the
+journal, and a write with its fdatasync took 130 instead of 95 µs. statx(2) can ask for the link count alone; Python has
+no binding before 3.15.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Receives a request's body, and verifies its signed SHA-256 or the signatures of its chunks, and its checksums.
 
-S3 clients add checksums to an upload (Amazon S3 User Guide, "Checking object integrity").
-All of them are computed incrementally. CRC-64/NVME is the default of current AWS clients. Its library is imported when
-the first upload uses it.
+S3 clients add checksums to an upload (Amazon S3 User Guide, "Checking object integrity"). All of them are computed
+incrementally. CRC-64/NVME is the default of current AWS clients. Its library is imported when the first upload uses it.
 A checksum is in a header or in a trailer after the last chunk, depending on the value of ``x-amz-content-sha256``.
 
 A large body goes to a file. A thread hashes and writes it, two MiB at a time.

@@ -4,10 +4,10 @@ A request is processed only after its signature was verified. Then its body is r
 is checked. Errors without a definite meaning (a damaged object, a failing disk) are returned as 5xx, so that a client
 does not mistake them for "not found".
 
-The responses to failed authentication are delayed, so that guessing credentials is slow and uses few resources.
-Only failed requests are delayed. Requests with valid credentials never wait, even if they come from the same address as
-an attacker. Otherwise an attacker could stop the log from reaching this store. The delay doubles with each failure of
-an address and expires with time. The number of delayed responses is limited.
+The responses to failed authentication are delayed, so that guessing credentials is slow and uses few resources. Only
+failed requests are delayed. Requests with valid credentials never wait, even if they come from the same address as an
+attacker. Otherwise an attacker could stop the log from reaching this store. The delay doubles with each failure of an
+address and expires with time. The number of delayed responses is limited.
 """
 
 from __future__ import annotations

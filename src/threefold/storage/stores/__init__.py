@@ -2,8 +2,8 @@
 
 Begin with store.py, which defines the interface and its answers, of which "unknown" is one. open_store.py opens a store
 from its settings (address.py), with clients that clients.py creates. The result is the `RemoteStore` of remote.py,
-which chooses a client for each request. failures.py decides which errors are definite answers, and failures.py has the
-advice for the user. A new kind of store begins in these files. The package sftp has the whole client for SFTP.
+which chooses a client for each request. failures.py decides which errors are definite answers, and has the advice for
+the user. A new kind of store begins in these files. The package sftp has the whole client for SFTP.
 
 A commit waits for the creates of storage/quorum/log_writer.py. They go to Threefold's own storage server through
 frame_stream.py, and otherwise through remote.py. On S3 with fixed credentials, remote.py sends small creates with
@@ -11,22 +11,22 @@ s3_direct.py over the connections of http_pool.py, large creates with s3_bulk.py
 The library obstore sends all other requests. redirect.py finds a bucket that has another address. environment.py hides
 foreign environment variables from obstore, and clients.py explains why it refuses Google's credentials.
 
-Four modules make a slow line work. connection_observer.py asks the kernel about progress and delay. With that,
-time_limits.py decides when a request is late, time_limits.py lengthens the callers' time limits, and downlink.py holds
-back the reads of further copies.
+Three modules make a slow line work. connection_observer.py asks the kernel about progress and delay. With that,
+time_limits.py decides when a request is late, and lengthens the callers' time limits. downlink.py holds back the reads
+of further copies.
 
 The package connecting decides when and where a connection is opened, for all processes of the machine.
 
-Three wrappers have the same interface as a store: observed.py measures the requests for health.py and health.py,
-locking.py adds retention locks, and probe.py repeats throttled requests during a check. new_keys.py gives an
-observed store another client when its access key has changed. store_time.py asks for the stores' time.
+Two wrappers have the same interface as a store: observed.py measures the requests for health.py, and locking.py adds
+retention locks. new_keys.py gives an observed store another client when its access key has changed. store_time.py asks
+for the stores' time.
 
 Callers share four helpers. confirm.py resolves an ambiguous create by reading the object back, and reads.py reads a
 verified copy from the fastest store. fan_out.py queries all stores with a deadline, and beacons.py uses that for the
 objects in which processes report their state. reserve.py keeps room for a prune on a store with a quota.
 
 probe.py tests whether a store may vote, and lock_proof.py whether its retention locks hold. keeping_probe.py tests
-whether it keeps deleted objects (keeping.py), and keeping.py judges a bucket's answers. After an attack,
-recover/attack/unhide uses bucket_versions.py and object_version.py to bring back the objects that a versioned bucket
-hides. past.py uses them, and sftp/kept.py, to show a store as it was at an earlier time.
+whether it keeps deleted objects, and keeping.py judges a bucket's answers. After an attack, recover/attack/unhide uses
+bucket_versions.py and object_version.py to bring back the objects that a versioned bucket hides. past.py uses them, and
+sftp/kept.py, to show a store as it was at an earlier time.
 """

@@ -257,7 +257,7 @@ class RequestFailure:
 
     @property
     def full(self) -> bool:
-        """Return whether the store has no room for a write. failures.py knows how the providers say that."""
+        """Return whether the store has no room for a write."""
         return self.hint == FULL
 
     @property

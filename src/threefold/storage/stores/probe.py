@@ -13,17 +13,17 @@ they own a slot, and fencing would fail. So these properties are tested on the b
 6. Overwrite (for beacons), delete, and delete of a missing object.
 
 The test objects are under ``probe/{id}/`` and are deleted at the end. Throttled requests are retried more slowly
-(probe.py), except in the race, which only needs one winner.
+(`RetryingStore`), except in the race, which only needs one winner.
 
 The test of listings uses three keys to a page. The test of deletes also creates a deleted key again.
 
 The SFTP client itself refuses to write to a server that cannot create exclusively or sync (sftp/object_writer.py). The
 first create then fails, and its reason names what the server lacks.
 
-The checks of a store use a wrapper that retries throttled requests after a pause.
-Google Cloud Storage and Cloudflare R2 accept about one write per second to the same key, and answer 429 to more. The
-log does not need this wrapper: it writes each key once, and after a refused beacon the next one follows anyway. Checks
-write the same key several times, and must not report the throttling as a fault.
+The checks of a store use that wrapper, which retries throttled requests after a pause. Google Cloud Storage and
+Cloudflare R2 accept about one write per second to the same key, and answer 429 to more. The log does not need this
+wrapper: it writes each key once, and after a refused beacon the next one follows anyway. Checks write the same key
+several times, and must not report the throttling as a fault.
 """
 
 from __future__ import annotations

@@ -4,8 +4,13 @@
      4   1  version, 1
      5   3  zero
      8   .  chunks: zstd, then encrypted (kernel/crypto/keys.py: magic, key id, AES-256-GCM), with the name as
-     associated data .   .  index: encrypted; for each chunk a record of name (32), offset (4), stored size (4), plain
-     size (4) -16   4  magic ``3FPI`` -12   8  the offset of the index -4   4  zero Numbers are big-endian.
+            associated data
+     .   .  index: encrypted; for each chunk a record of name (32), offset (4), stored size (4), plain size (4)
+   -16   4  magic ``3FPI``
+   -12   8  the offset of the index
+    -4   4  zero
+
+Numbers are big-endian.
 
 Nonces: each pack has its own key (HKDF over the master key and the pack's id), and the nonce is the offset of the
 ciphertext in the pack. A pack id contains 96 random bits and is used for one attempt to write one pack. The bytes of

@@ -1,12 +1,11 @@
 """Finds out which stores have an object, by reading it by key. A store that does not answer is unknown.
 
-This follows invariants 2 and 7.
-The search for needed objects that the stores no longer have takes few requests while they have all.
+This follows invariants 2 and 7. The search for needed objects that the stores no longer have takes few requests while
+they have all.
 
-The packs on which a new snapshot would build are checked with two small reads of each copy.
-Ransomware encrypts a whole file, its beginning or its end. So the reads are at both ends of the chunks that would be
-reused, where an intact pack has a known mark. The daily spot check (upkeep/scrub/spot_check.py) also looks between
-them.
+The packs on which a new snapshot would build are checked with two small reads of each copy. Ransomware encrypts a whole
+file, its beginning or its end. So the reads are at both ends of the chunks that would be reused, where an intact pack
+has a known mark. The daily spot check (upkeep/scrub/spot_check.py) also looks between them.
 """
 
 from __future__ import annotations

@@ -17,14 +17,14 @@ The newest snapshot is the one with the highest stop LSN in the newest part of t
 snapshot or now, whichever is *earlier*. So no snapshot expires because a clock is ahead, or because no new snapshots
 are taken.
 
-The rules are applied to the recorded dates and to corrected ones (retention.py), and a snapshot stays if either keeps
-it. A sudden long pause between snapshots does not count for the window: it may be a jump of a clock that the stores
-share. If no other machine confirms this one's clock, snapshots that are dated in the future stay: it may be the present
-date that is wrong.
+The rules are applied to the recorded dates and to corrected ones (`redated`), and a snapshot stays if either keeps it.
+A sudden long pause between snapshots does not count for the window: it may be a jump of a clock that the stores share.
+If no other machine confirms this one's clock, snapshots that are dated in the future stay: it may be the present date
+that is wrong.
 
-The dates of snapshots that were taken while a clock was wrong are corrected first. The order of the snapshots in the
-log depends on no clock. The functions that correct dates take them in that order, oldest first. Where a date is in
-doubt, they choose the one that keeps more.
+A date needs a correction if the snapshot was taken while a clock was wrong. The order of the snapshots in the log
+depends on no clock. The functions that correct dates take them in that order, oldest first. Where a date is in doubt,
+they choose the one that keeps more.
 """
 
 from __future__ import annotations

@@ -12,8 +12,8 @@ storage/stores/copy_order.py decides when each copy begins, and how it shares th
 If the outcome of a request is unknown, the same bytes are sent again. The answer "exists" is a success if the store has
 the same bytes.
 
-`ThirdCopies` lets the third copies finish after their writer has gone on, within a limit of memory.
-A copy that does not fit is left to the leader, which fills the stores regularly (protect/leader/fill.py).
+`ThirdCopies` lets the third copies finish after their writer has gone on, within a limit of memory. A copy that does
+not fit is left to the leader, which fills the stores regularly (protect/leader/fill.py).
 """
 
 from __future__ import annotations

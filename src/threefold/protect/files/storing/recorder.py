@@ -62,7 +62,7 @@ class SetProgress(NamedTuple):
 
     Every change from before the WAL position ``up_to`` and the time ``known_us`` is stored. ``pending`` counts the
     known changes that are not, and ``unstored`` names the first such paths. The fields are as in `Completeness` and
-    `Entry`.
+    `JournalEntry`.
     """
 
     up_to: int

@@ -4,10 +4,10 @@ The addresses of a host are tried side by side, the last good one first. While t
 is tried without its answer. An address only says where to connect: the client then checks the host key, or the
 certificate for the host's name, and reports whether the server has passed.
 
-The *ledger* shares the history of a server among the processes of a machine, in one small file for each user.
-The files are in /dev/shm. All users can write there, also in the sandbox of the services, and a full disk does not
-matter. A reboot empties it, as it resets the monotonic clock. A name includes the network namespace, because another
-namespace has other servers and another source address. The files hold no secret, and all users can read them.
+The *ledger* shares the history of a server among the processes of a machine, in one small file for each user. The files
+are in /dev/shm. All users can write there, also in the sandbox of the services, and a full disk does not matter. A
+reboot empties it, as it resets the monotonic clock. A name includes the network namespace, because another namespace
+has other servers and another source address. The files hold no secret, and all users can read them.
 
 A process trusts the files of its own user and of root. connection_policy.py says what it takes from the others. An
 invalid file is ignored, and a history that cannot be written stays in the process's memory.

@@ -1,13 +1,13 @@
 """A folder on an SFTP server as a store. Each object is a file; docs/explanation/sftp.md says why that is safe.
 
-Begin with sftp_store.py, which implements `ObjectStore` with object_writer.py, object_reader.py, paged_listing.py and
-object_writer.py. They share remote_folder.py, which knows the paths and the marker. object_writer.py has the files from
-which objects are made. sftp_failures.py has the reasons and hints, and sftp_address.py parses the settings. admin.py
-has the steps that a person asks for. kept.py reads what a server with threefold-sftp keeps.
+Begin with sftp_store.py, which implements `ObjectStore` with object_writer.py, object_reader.py and paged_listing.py.
+They share remote_folder.py, which knows the paths and the marker. sftp_failures.py has the reasons and hints, and
+sftp_address.py parses the settings. admin.py has the steps that a person asks for. kept.py reads what a server with
+threefold-sftp keeps.
 
-Below them, ssh_connection.py keeps one connection for each login. ssh_connection.py notices a silent server, and
-ssh_login.py connects when stores/connecting allows it, checks the host's key and logs in. sftp_session.py sends the
-requests of packets.py, and sftp_session.py limits the bytes in flight.
+Below them, ssh_connection.py keeps one connection for each login, and notices a silent server. ssh_login.py connects
+when stores/connecting allows it, checks the host's key and logs in. sftp_session.py sends the requests of packets.py,
+and limits the bytes in flight.
 
 The library asyncssh is slow to import. Other packages import only sftp_address.py and sftp_failures.py at the top of a
 file.

@@ -10,8 +10,8 @@ All of them are synced each time, and also before "exists": the client that made
 
 threefold-sftp (storage/sftp_program.py) takes these steps itself for a small object, in one round trip.
 
-Some temporary files are opened ahead, which saves a create one round trip.
-They are created beside the marker, so none can be created on a disk that lacks the marker's folder.
+Some temporary files are opened ahead, which saves a create one round trip. They are created beside the marker, so none
+can be created on a disk that lacks the marker's folder.
 
 A delete also removes the folders that become empty.
 """

@@ -4,9 +4,8 @@ An unmounted disk shows an empty folder. Without the marker, a missing file ther
 go to the wrong disk. Every operation looks for the marker by its path, because an open handle outlives the mount.
 
 An inspection finds the files and folders that the store's user cannot use, because root or another program has changed
-them.
-The entries of a listing show their owner and mode. Only those that look wrong are tried, so a healthy store costs one
-listing. Foreign names beside the store's top folders are not examined: the disk may have other uses.
+them. The entries of a listing show their owner and mode. Only those that look wrong are tried, so a healthy store costs
+one listing. Foreign names beside the store's top folders are not examined: the disk may have other uses.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 asyncssh's own SFTP client waits for each reply, or promises no order. A create needs several requests in a fixed order
 within one round trip. All requests of one turn of the event loop leave together.
 
-A *window* limits the chunks that transfers have in flight, so that a small request never waits behind many of them.
-All requests share one TCP connection. The window grows while replies come almost as fast as the quickest one has, and
+A *window* limits the chunks that transfers have in flight, so that a small request never waits behind many of them. All
+requests share one TCP connection. The window grows while replies come almost as fast as the quickest one has, and
 shrinks when they queue. So it follows the line's rate.
 """
 

@@ -7,9 +7,8 @@ requests fail at once with the reason.
 storage/line slows a background upload down by its socket. Such uploads therefore take turns on a second connection,
 which is open only while they last. If the server or the budget refuses it, they use the first.
 
-A connection ends when its server falls silent, or when it is not used.
-A server performs the requests of a session one after the other. Large objects therefore have a second session, so that
-no commit waits while one is synced.
+A connection ends when its server falls silent, or when it is not used. A server performs the requests of a session one
+after the other. Large objects therefore have a second session, so that no commit waits while one is synced.
 
 No request has a time limit of its own, because one that makes progress is not late. The connection is given up when
 replies are due and nothing has moved for ``silence_s``. While the second session is busy, a small request on the first
