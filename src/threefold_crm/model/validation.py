@@ -16,8 +16,7 @@ from uuid import UUID
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import read_moment
 from threefold_crm.model import written_dates, written_numbers, written_values
-from threefold_crm.model.errors import Invalid
-from threefold_crm.model.errors import InvalidValue as InvalidValue  # noqa: PLC0414 - part of this interface
+from threefold_crm.model.errors import Invalid, InvalidValue
 from threefold_crm.model.record_types import PHONE, Field, FieldType, RecordType
 
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
