@@ -25,9 +25,9 @@ SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 
 
 def _checksum(kind: str, data: bytes) -> str:
-    running = payload.start(kind)
+    running = payload.start_checksum(kind)
     running.update(data)
-    return payload.encoded(running.digest())
+    return payload.encoded_checksum(running.digest())
 
 
 def test_every_checksum_is_verified_and_returned(launch: Launch) -> None:

@@ -75,7 +75,7 @@ def test_rate_limit_errors_are_recognised() -> None:
     ],
 )
 def test_certificate_errors_have_a_hint(problem: str, hint: str) -> None:
-    assert hint in failures.of_certificate(problem)[1]
+    assert hint in failures.hint_for_certificate(problem)[1]
 
 
 async def test_a_web_console_at_the_endpoint_is_reported() -> None:

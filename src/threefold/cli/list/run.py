@@ -99,7 +99,7 @@ def _describe(points: RecoveryPoints) -> str:
     reasons = {original(each.id): points.unusable(each) for each in catalogue.summaries}
     lines += [f"Snapshot {name} is not usable: {why}." for name, why in reasons.items() if why]
     lines += [
-        f"[yellow]Snapshot {original(each.id)} has damaged pages:[/] {escape(manifest.describe(each.damaged_pages))}"
+        f"[yellow]Snapshot {original(each.id)} has damaged pages:[/] {escape(manifest.damage_text(each.damaged_pages))}"
         for each in catalogue.summaries
         if each.damaged_pages
     ]

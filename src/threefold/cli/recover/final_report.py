@@ -49,7 +49,7 @@ UNCONFIRMED_UPLOADS: Final = (
 _NO_FILES: Final = "Files outside the database, such as attachments and keys, are not recovered."
 
 
-def facts(done: RecoveryResult) -> dict[str, Any]:
+def result_facts(done: RecoveryResult) -> dict[str, Any]:
     """Return the JSON fields that describe the recovered database."""
     running = postmaster_of(done.into) if done.server else None
     return {
@@ -76,11 +76,11 @@ def facts(done: RecoveryResult) -> dict[str, Any]:
         "index_faults": [asdict(each) for each in done.indexes.faults] if done.indexes else [],
         "notes": list(done.notes),
         "manager": {"tool": done.manager.lower()} if done.manager else None,
-        **isolation(done.connections),
+        **isolation_facts(done.connections),
     }
 
 
-def isolation(connections: OutboundConnections) -> dict[str, Any]:
+def isolation_facts(connections: OutboundConnections) -> dict[str, Any]:
     """Whether the result is an isolated copy, why, and which connections to other servers are disabled."""
     decision = connections.decision
     return {
@@ -102,7 +102,7 @@ def _table(done: RecoveryResult) -> Table:
     return rows
 
 
-def details(done: RecoveryResult) -> list[RenderableType]:
+def result_details(done: RecoveryResult) -> list[RenderableType]:
     """Return what --verbose adds: the phases, the sources, and the exact end of the replay."""
     sources = ", ".join(f"{size(count)} from {name}" for name, count in done.bytes_from.items() if count)
     lines = [f"Fetched: {sources or 'nothing'}."]
@@ -184,7 +184,7 @@ def recovery_report(
     closed = _why_no_client(recovery, boot, reused=reused)
     steps = _next_steps(given, recovery, files, boot, superuser(), is_closed=bool(closed))
     fields = {
-        **facts(recovery),
+        **result_facts(recovery),
         "admits_no_client": closed or None,
         "files": files.facts(),
         "boot": boot.facts() if boot else None,
@@ -216,7 +216,7 @@ def _result_lines(
     """Return the text that precedes the next steps. ``closed`` says why the server admits no client."""
     lines: list[RenderableType] = []
     if given.output.shows_details:
-        lines += details(recovery)
+        lines += result_details(recovery)
     lines.append("")
     lines += database_lines(recovery, given.port if given.start else None, closed=closed)
     lines += boot.statements() if boot else start_of_copy(given, recovery)
@@ -257,7 +257,7 @@ def _next_steps(
         steps += boot.steps()
     if not recovery.connections.isolated:
         steps += _successor_steps(given, recovery, files, superuser)
-    steps += managed.next_steps(recovery, given.settings, as_method=given.datadir is not None)
+    steps += managed.managed_steps(recovery, given.settings, as_method=given.datadir is not None)
     if has_source(given.settings, given.config):
         port = given.port if given.start else None
         steps.append(

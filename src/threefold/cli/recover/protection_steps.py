@@ -100,7 +100,7 @@ def _with_new_keys(settings: Settings, superuser: str) -> list[str]:
     return steps
 
 
-def next_steps(done: RecoveryResult, settings: Settings, *, as_method: bool) -> list[str]:
+def managed_steps(done: RecoveryResult, settings: Settings, *, as_method: bool) -> list[str]:
     """How a successor becomes a protected cluster again. Empty for an isolated copy and for a plain server."""
     if done.manager is None or done.connections.isolated:
         return []

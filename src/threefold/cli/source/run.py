@@ -54,7 +54,7 @@ _STATUS_TIMEOUT_S: Final = 5.0
 T = TypeVar("T")
 
 
-def finding_lines(findings: list[Finding]) -> list[str]:
+def _finding_lines(findings: list[Finding]) -> list[str]:
     lines = []
     for each in findings:
         lines.append(f"{'[red]problem:[/]' if each.is_fault else '[yellow]note:[/]'} {escape(each.text)}")
@@ -62,7 +62,7 @@ def finding_lines(findings: list[Finding]) -> list[str]:
     return lines
 
 
-def status_lines(config: SourceConfig, condition: CopyCondition) -> list[RenderableType]:
+def _status_lines(config: SourceConfig, condition: CopyCondition) -> list[RenderableType]:
     facts, state = condition.facts, copy_state(condition)
     colour = "red" if state == Protection.UNPROTECTED else "yellow" if condition.faults else "green"
     lines: list[RenderableType] = [f"[bold]{config.system}[/]: [{colour}]{state}[/]"]
@@ -97,7 +97,7 @@ def _rpo(condition: CopyCondition) -> str:
     return f"{duration(condition.rpo_s)}: the copy's lag behind the source"
 
 
-def comparison_lines(results: list[TableComparison], skipped: list[str]) -> list[RenderableType]:
+def _comparison_lines(results: list[TableComparison], skipped: list[str]) -> list[RenderableType]:
     if not results and not skipped:
         return ["The source has no tables to compare."]
     rows = table("table", "source rows", "copy rows", "result")
@@ -111,7 +111,7 @@ def comparison_lines(results: list[TableComparison], skipped: list[str]) -> list
     return [rows, "Some tables are changing or not copied: threefold source status" if skipped else "All are equal."]
 
 
-def promotion_lines(done: PromotionResult) -> list[str]:
+def _promotion_lines(done: PromotionResult) -> list[str]:
     if done.already:
         return [f"Database {escape(done.database)} is already promoted."]
     at = time_of(done.complete_at)
@@ -135,7 +135,7 @@ def check(given: SourceCheckOptions) -> None:
     ]
     output.result(
         {"ready": not problems, "findings": records},
-        *finding_lines(findings),
+        *_finding_lines(findings),
         f"[red]Not ready:[/] {plural(problems, 'problem')}." if problems else "[green]Ready[/] for a complete copy.",
     )
     raise typer.Exit(Refused.exit_code if problems else 0)
@@ -177,7 +177,7 @@ def status(given: SourceStatusOptions) -> None:
     output, source = given.output, source_config(given.settings, purpose="observe")
     condition = assess_copy(execute(observe(source, SystemClock(), _STATUS_TIMEOUT_S), output), source)
     facts = {**copy_json(condition), "standby_name": source.standby_name}
-    output.result(facts, *status_lines(source, condition))
+    output.result(facts, *_status_lines(source, condition))
     raise typer.Exit(1 if condition.faults else 0)
 
 
@@ -187,7 +187,7 @@ def compare(given: CompareOptions) -> None:
         results, skipped = _execute(operations.compare_all(source, SystemClock(), progress), output)
     equal = not skipped and all(each.equal for each in results)
     facts = {"equal": equal, "tables": [asdict(each) for each in results], "not_compared": skipped}
-    output.result(facts, *comparison_lines(results, skipped))
+    output.result(facts, *_comparison_lines(results, skipped))
     raise typer.Exit(0 if equal else 1)
 
 
@@ -200,7 +200,7 @@ def promote(given: PromoteOptions) -> None:
     source = source_config(found, dsn=dsn, purpose="follow" if given.planned else "promote")
     done = _execute(copy_promotion.promote(source, SystemClock(), planned=given.planned, force=given.force), output)
     facts = {**asdict(done), "complete_at": time_of(done.complete_at)}
-    output.result(facts, *promotion_lines(done))
+    output.result(facts, *_promotion_lines(done))
 
 
 def remove(given: RemoveOptions) -> None:

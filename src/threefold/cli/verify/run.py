@@ -25,7 +25,7 @@ from threefold.recover.verify_stored import (
 from threefold.settings.components import Components
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
-from threefold.storage.vault.manifest import describe
+from threefold.storage.vault.manifest import damage_text
 from threefold.upkeep.lost_data.evidence import of_verification
 from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 
@@ -87,7 +87,7 @@ def _table(report: VerifyReport) -> Table:
 
 def _marked(report: VerifyReport) -> list[str]:
     return [
-        f"[yellow]Snapshot {snapshot} has damaged pages:[/] {escape(describe(files))}"
+        f"[yellow]Snapshot {snapshot} has damaged pages:[/] {escape(damage_text(files))}"
         for snapshot, files in report.damaged_pages.items()
     ] + [f"[yellow]{escape(sentence(each.incomplete))}[/]" for each in report.files if each.incomplete]
 

@@ -58,7 +58,7 @@ class ServerDamage:
     @property
     def text(self) -> str:
         """Return the sentence that tells the operator which server has damaged pages, and where."""
-        return f"the {self.server} has damaged pages: {manifest.describe(self.files)}"
+        return f"the {self.server} has damaged pages: {manifest.damage_text(self.files)}"
 
     @property
     def hint(self) -> str:
@@ -128,7 +128,7 @@ async def record_damage(
 def _known(record: Mapping[str, Any]) -> KnownDamage:
     """Build the content of the beacon from its stored JSON."""
     servers = (
-        ServerDamage(each["server"], each["history"], each["since"], manifest.from_json(each["files"]))
+        ServerDamage(each["server"], each["history"], each["since"], manifest.damage_from_json(each["files"]))
         for each in record["servers"]
     )
     return KnownDamage(record["number"], tuple(servers))

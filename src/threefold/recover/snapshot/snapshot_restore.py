@@ -26,7 +26,7 @@ from threefold.recover.snapshot.chunk_comparison import Matches, chunks_of, comp
 from threefold.recover.snapshot.file_writer import FilePosition, NeededChunk, write_files, write_patches
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer
-from threefold.storage.vault.manifest import Manifest, describe
+from threefold.storage.vault.manifest import Manifest, damage_text
 from threefold.storage.vault.revisions import original
 
 
@@ -56,7 +56,7 @@ async def restore(  # noqa: PLR0913 - options with defaults, given by name
     """
     if damaged := manifest.summary.damaged_pages:
         name = original(manifest.summary.id)
-        progress.note(f"snapshot {name} has damaged pages, so the result may have them too: {describe(damaged)}")
+        progress.note(f"snapshot {name} has damaged pages, so the result may have them too: {damage_text(damaged)}")
     files = [(file, path) for file in manifest.files if (path := destination.path(file.path)) is not None]
     with disk_errors(destination.into):
         await asyncio.to_thread(_create_folders, manifest, destination)

@@ -23,7 +23,7 @@ from threefold.storage.server.durable_io import make_folder
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.object_metadata import BLOCK_BYTES, CatalogEntry
-from threefold.storage.server.payload import Payload, receive
+from threefold.storage.server.payload import Payload, receive_into_file
 from threefold.storage.server.s3 import Precondition, S3Error, bad_request, slow_down
 
 PARTS_MAX = 10_000
@@ -166,7 +166,7 @@ class Multipart:
         path = self._uploads.part_path(upload, number)
         try:
             with path.open("wb", buffering=0) as file:
-                size = await receive(
+                size = await receive_into_file(
                     request,
                     payload,
                     lambda data: _write(file.fileno(), data),
@@ -231,7 +231,7 @@ def _join(parts: list[UploadedPart], writer: BlobWriter, expected: Mapping[str, 
     Raises S3Error if one of the ``expected`` checksums does not match.
     """
     sha256 = hashlib.sha256()
-    running = {kind: checksums.start(kind) for kind, value in expected.items() if "-" not in value}
+    running = {kind: checksums.start_checksum(kind) for kind, value in expected.items() if "-" not in value}
     for part in parts:
         with part.path.open("rb", buffering=0) as file:
             while block := file.read(BLOCK_BYTES):
@@ -241,9 +241,9 @@ def _join(parts: list[UploadedPart], writer: BlobWriter, expected: Mapping[str, 
                 writer.write(block)
     for kind, value in expected.items():
         if kind in running:
-            found = checksums.encoded(running[kind].digest())
+            found = checksums.encoded_checksum(running[kind].digest())
         elif all(kind in part.checksums for part in parts):
-            found = checksums.composite(kind, (part.checksums[kind] for part in parts))
+            found = checksums.composite_checksum(kind, (part.checksums[kind] for part in parts))
         else:
             raise bad_request(f"the parts were uploaded without {kind}", "InvalidRequest")
         if found != value:

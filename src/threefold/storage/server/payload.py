@@ -61,7 +61,7 @@ class _Crc:
         return self._value.to_bytes(self._size, "big")
 
 
-def start(kind: str) -> Checksum:
+def start_checksum(kind: str) -> Checksum:
     """Return a new running checksum of one of the `KINDS`. Raises S3Error for any other kind."""
     if kind == "crc32":
         return _Crc(zlib.crc32, 4)
@@ -76,21 +76,21 @@ def start(kind: str) -> Checksum:
     raise S3Error(501, "NotImplemented", f"unknown checksum {kind}: use one of {', '.join(KINDS)}")
 
 
-def encoded(digest: bytes) -> str:
+def encoded_checksum(digest: bytes) -> str:
     """Encode a digest in Base64, as S3's checksum headers have it."""
     return b64encode(digest).decode()
 
 
-def composite(kind: str, parts: Iterable[bytes]) -> str:
+def composite_checksum(kind: str, parts: Iterable[bytes]) -> str:
     """Compute S3's checksum of a multipart upload: the checksum of its parts' checksums, and the number of parts."""
-    whole, count = start(kind), 0
+    whole, count = start_checksum(kind), 0
     for digest in parts:
         whole.update(digest)
         count += 1
-    return f"{encoded(whole.digest())}-{count}"
+    return f"{encoded_checksum(whole.digest())}-{count}"
 
 
-def named(headers: Mapping[str, str]) -> dict[str, str]:
+def checksum_named(headers: Mapping[str, str]) -> dict[str, str]:
     """Return the checksums that a request's ``x-amz-checksum-*`` headers state, by kind, such as ``crc32``."""
     return {
         name.removeprefix(PREFIX): value
@@ -121,10 +121,10 @@ class Payload:
         self._signed = signed
         self._sha256 = hashlib.sha256()
         self._chunks = Chunks(signer if signed in SIGNED_CHUNKS else None) if chunked else None
-        self._expected = named(headers)
+        self._expected = checksum_named(headers)
         trailers = headers.get("x-amz-trailer", "").lower().split(",") if self._chunks else []
         kinds = [*self._expected, *(each.strip().removeprefix(PREFIX) for each in trailers if each.strip())]
-        self._running = {kind: start(kind) for kind in kinds}
+        self._running = {kind: start_checksum(kind) for kind in kinds}
         if (md5 := headers.get("content-md5")) is not None:
             self._expected["md5"] = md5
             self._running["md5"] = hashlib.md5(usedforsecurity=False)
@@ -153,7 +153,7 @@ class Payload:
             raise bad_request("the body does not match the signed SHA-256", "XAmzContentSHA256Mismatch")
         digests = {kind: running.digest() for kind, running in self._running.items()}
         for kind, value in self._expected.items():
-            if kind not in digests or encoded(digests[kind]) != value:
+            if kind not in digests or encoded_checksum(digests[kind]) != value:
                 raise bad_request(f"the body's {kind} does not match the one in the request", "BadDigest")
         digests.pop("md5", None)
         self.checksums = digests
@@ -161,7 +161,7 @@ class Payload:
 
     def reply_headers(self) -> tuple[tuple[str, str], ...]:
         """Return the verified checksums as response headers, as S3 returns them."""
-        return tuple((f"{PREFIX}{kind}", encoded(digest)) for kind, digest in self.checksums.items())
+        return tuple((f"{PREFIX}{kind}", encoded_checksum(digest)) for kind, digest in self.checksums.items())
 
 
 def wire_bytes_max(size: int) -> int:
@@ -169,7 +169,7 @@ def wire_bytes_max(size: int) -> int:
     return size + size // 8 + _FRAMING_BYTES_MIN
 
 
-async def receive(
+async def receive_into_file(
     request: IncomingRequest,
     payload: Payload,
     write: Callable[[bytes], None],

@@ -34,7 +34,7 @@ from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import Disconnected, HttpResponse, IncomingRequest
 from threefold.storage.server.multipart import Multipart
 from threefold.storage.server.object_metadata import INLINE, LOCK_MODES, CatalogEntry
-from threefold.storage.server.payload import Payload, named, receive, wire_bytes_max
+from threefold.storage.server.payload import Payload, checksum_named, receive_into_file, wire_bytes_max
 from threefold.storage.server.s3 import S3Error, bad_request, disk_full, slow_down
 from threefold.storage.server.signature_check import SIGNED_CHUNKS, AccessKeyPair, SignatureError, Verifier
 
@@ -242,7 +242,7 @@ class App:
                 )
             return HttpResponse(200, (("etag", f'"{etag}"'), *payload.reply_headers()))
         if method == "POST" and upload_id:
-            expected = named(request.headers)  # of the object, not of this document
+            expected = checksum_named(request.headers)  # of the object, not of this document
             parts = s3.parse_complete(await self._document(request, signed, checked=False))
             condition = s3.put_condition(request.headers)
             entry = await self._multipart.complete(bucket, key, upload_id, parts, condition, expected)
@@ -274,7 +274,7 @@ class App:
         headers = [("etag", etag), ("last-modified", _http_date(entry.modified_ms)), ("accept-ranges", "bytes")]
         headers += _object_headers(entry)
         if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED" and "range" not in request.headers:
-            headers.append((f"{checksums.PREFIX}sha256", checksums.encoded(bytes.fromhex(entry.etag))))
+            headers.append((f"{checksums.PREFIX}sha256", checksums.encoded_checksum(bytes.fromhex(entry.etag))))
             headers.append((f"{checksums.PREFIX}type", "FULL_OBJECT"))
         if request.method == "HEAD":
             return HttpResponse(200, tuple(headers), length=entry.size)
@@ -329,7 +329,10 @@ class App:
         writer = await self._engine.blobs.run_in_thread(self._engine.blobs.create)
         try:
             with self._memory_for(_FILE_MEMORY_BYTES):
-                if await receive(request, payload, writer.write, self._engine, bytes_max=size, key=key) != size:
+                if (
+                    await receive_into_file(request, payload, writer.write, self._engine, bytes_max=size, key=key)
+                    != size
+                ):
                     raise _incomplete()
                 entry = await self._engine.put_file(
                     bucket, key, writer, sha256=payload.finish(), condition=condition, attributes=attributes, lock=lock

@@ -137,14 +137,14 @@ _TRANSPORT_REASONS = {
 }
 
 
-def of_answer(status: int, code: str, text: str) -> str:
+def hint_for_answer(status: int, code: str, text: str) -> str:
     """Return the advice for the user after a store's response that is not 2xx, or "" if there is none."""
     if code == "RequestTimeTooSkewed" or (code == "AuthenticationFailed" and "date header" in text):
         times = dict(_TIME.findall(text))
-        return clocks(_moment(times.get("RequestTime")), _moment(times.get("ServerTime")))
+        return hint_for_clocks(_moment(times.get("RequestTime")), _moment(times.get("ServerTime")))
     region = _REGION.search(text)
     if region is not None:
-        return set_region(region[1] or region[2])
+        return hint_for_region(region[1] or region[2])
     if code.startswith("KMS"):
         return _KMS
     if _WRONG_SCHEME.search(text):
@@ -160,12 +160,12 @@ def is_web_page(body: bytes) -> bool:
     return _WEB_PAGE.match(body[:64].decode("latin-1")) is not None
 
 
-def set_region(region: str) -> str:
+def hint_for_region(region: str) -> str:
     """Return the hint that tells the user to configure ``region``, where the bucket really is."""
     return f'the bucket is in another region: set region = "{region}"'
 
 
-def clocks(ours: datetime | None, theirs: datetime | None) -> str:
+def hint_for_clocks(ours: datetime | None, theirs: datetime | None) -> str:
     """Return the hint for a store whose clock differs from this machine's, with both times if they are known.
 
     ``ours`` is the time with which the request was signed, and ``theirs`` is the store's.
@@ -188,11 +188,11 @@ def _moment(text: str | None) -> datetime | None:
     return moment.astimezone(UTC) if moment is not None and moment.tzinfo is not None else None
 
 
-def of_connection(debug: str) -> tuple[str, str]:
+def hint_for_connection(debug: str) -> tuple[str, str]:
     """Return the reason and the hint for a failed connection, from obstore's debug text. Both may be empty."""
     certificate = _CERTIFICATE.search(debug)
     if certificate is not None:
-        return of_certificate(certificate[1])
+        return hint_for_certificate(certificate[1])
     if "InvalidContentType" in debug:
         return "does not speak TLS", NO_TLS
     if "ProxyAuthRequired" in debug:
@@ -204,7 +204,7 @@ def of_connection(debug: str) -> tuple[str, str]:
     return "", ""
 
 
-def of_certificate(problem: str) -> tuple[str, str]:
+def hint_for_certificate(problem: str) -> tuple[str, str]:
     """Return the reason and the hint for a store whose TLS certificate was refused.
 
     ``problem`` is the error name of rustls or the text of OpenSSL.
@@ -278,13 +278,13 @@ def of_status(status: int, text: str) -> RequestFailure:
     """Convert an HTTP response whose status is not 2xx to a Failure with a hint. ``text`` is the response's body."""
     code = _CODE.search(text)
     word = code[1] if code is not None else ""
-    return RequestFailure(f"answered {status} {word}".rstrip(), status, word, of_answer(status, word, text))
+    return RequestFailure(f"answered {status} {word}".rstrip(), status, word, hint_for_answer(status, word, text))
 
 
 def not_connected(error: OSError) -> RequestFailure:
     """Convert the error of a direct connection (http_pool.py, s3_lock.py) that could not be opened to a Failure."""
     if isinstance(error, ssl.SSLCertVerificationError):
-        reason, hint = of_certificate(error.verify_message)
+        reason, hint = hint_for_certificate(error.verify_message)
         return RequestFailure(reason, hint=hint)
     if isinstance(error, ssl.SSLError):
         return RequestFailure("does not speak TLS", hint=NO_TLS)
@@ -315,7 +315,7 @@ def failure_of(error: Exception) -> RequestFailure:
         return RequestFailure("has an object that ends before the requested range", 416)
     transport = _TRANSPORT.search(debug)
     if transport is not None:
-        reason, hint = of_connection(debug)
+        reason, hint = hint_for_connection(debug)
         reason = reason or _TRANSPORT_REASONS.get(transport[1], "closed the connection early")
         number = _OS_ERROR.search(debug)
         cause = os.strerror(int(number[1])) if number else ""

@@ -89,9 +89,9 @@ class Redirects:
         if answer.status in _TEMPORARY | _PERMANENT and "location" in answer.headers:
             return self._follow(answer, failure, url)
         if failure.code == "RequestTimeTooSkewed" and "clock says" not in failure.hint:
-            return replace(failure, hint=failures.clocks(asked_at, date_of(answer)))
+            return replace(failure, hint=failures.hint_for_clocks(asked_at, date_of(answer)))
         if _region(answer) and _region(answer) != region_of(self._config):
-            return replace(failure, hint=failures.set_region(_region(answer)))
+            return replace(failure, hint=failures.hint_for_region(_region(answer)))
         return failure
 
     def _follow(self, answer: Response, failure: RequestFailure, url: str) -> Clients | RequestFailure:

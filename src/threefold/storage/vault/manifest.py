@@ -80,13 +80,13 @@ class DamagedFile:
         return f"{self.relation} ({where})" if self.relation else where
 
 
-def describe(files: Sequence[DamagedFile]) -> str:
+def damage_text(files: Sequence[DamagedFile]) -> str:
     """Return the text with which a message names the first three damaged files, and counts the others."""
     more = len(files) - _MAX_NAMED
     return "; ".join(map(str, files[:_MAX_NAMED])) + (f"; and {more} more" if more > 0 else "")
 
 
-def from_json(records: Iterable[Mapping[str, Any]]) -> tuple[DamagedFile, ...]:
+def damage_from_json(records: Iterable[Mapping[str, Any]]) -> tuple[DamagedFile, ...]:
     """Rebuild the list of files with damaged pages from its stored JSON form."""
     return tuple(DamagedFile(each["path"], each["pages"], tuple(each["blocks"]), each["relation"]) for each in records)
 
@@ -351,5 +351,5 @@ def _summary(record: Mapping[str, Any]) -> Summary:
         files=record["files"],
         tablespaces=tuple(Tablespace(oid, location) for oid, location in record["tablespaces"]),
         part=record.get("part", 0),
-        damaged_pages=from_json(record.get("damaged_pages", ())),
+        damaged_pages=damage_from_json(record.get("damaged_pages", ())),
     )
