@@ -32,7 +32,7 @@ class Left(ResponseModel):
     why: str
 
 
-class Batch(ResponseModel):
+class BatchResult(ResponseModel):
     """A batch change. `left_over`: the records that the undo did not restore, with the reasons."""
 
     id: UUID
@@ -47,13 +47,13 @@ class Batch(ResponseModel):
     left_over: list[Left] | None
 
 
-class Listed(Batch):
+class ListedBatch(BatchResult):
     who: str | None
     undoable: bool
 
 
 class Batches(ResponseModel):
-    items: list[Listed]
+    items: list[ListedBatch]
 
 
 _ITEMS: Final = (
@@ -101,7 +101,7 @@ def _apply_operation(kind: RecordType) -> Operation:
         needs=permissions.Permission.BULK,
         kind=kind.name,
         request_body=Body(_model(kind)),
-        responses=(SuccessResponse(201, "The changes are saved. The batch can be undone.", Batch),),
+        responses=(SuccessResponse(201, "The changes are saved. The batch can be undone.", BatchResult),),
         error_statuses=(412,),
         writes=True,
     )
@@ -137,7 +137,7 @@ async def _list_batches(call: Call) -> Response:
     summary="Undo a batch",
     tag="batches",
     needs=permissions.Permission.BULK,
-    responses=(SuccessResponse(200, "The unchanged records are restored; `left_over` lists the others.", Batch),),
+    responses=(SuccessResponse(200, "The unchanged records are restored; `left_over` lists the others.", BatchResult),),
     writes=True,
 )
 async def _undo_batch(call: Call) -> Response:

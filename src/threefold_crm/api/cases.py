@@ -151,7 +151,7 @@ class Assign(RequestModel):
     team_id: Annotated[Id | None, Constraint(default=None, description="A team.")]
 
 
-class Watch(RequestModel):
+class WatchRequest(RequestModel):
     watching: Annotated[bool, Constraint(default=True, description="False: stop watching.")]
 
 
@@ -195,7 +195,7 @@ class Queued(ResponseModel):
     is_waiting: Annotated[bool, Constraint(description="It waits for the customer, so its clock is paused.")]
 
 
-class Queue(ResponseModel):
+class CaseQueue(ResponseModel):
     items: list[Queued]
 
 
@@ -317,7 +317,7 @@ def _watch_operation(kind: RecordType) -> Operation:
         tag=kind.name,
         needs=permissions.Permission.WORK,
         kind=kind.name,
-        request_body=Body(Watch),
+        request_body=Body(WatchRequest),
         responses=(SuccessResponse(200, "The updated issue.", READ[kind.name], headers=("ETag",)),),
         writes=True,
     )
@@ -386,7 +386,7 @@ def _merge_operation(kind: RecordType) -> Operation:
         Param("team", "Only issues of this team.", Id),
         params.LIMIT,
     ),
-    responses=(SuccessResponse(200, "The queue.", Queue),),
+    responses=(SuccessResponse(200, "The queue.", CaseQueue),),
 )
 async def _list_queue(call: Call) -> Response:
     async with call.ctx.read() as connection:

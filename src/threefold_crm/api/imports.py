@@ -107,7 +107,7 @@ class Map(RequestModel):
     meanings: Annotated[_Meanings | None, Constraint(default=None, description=_MEANINGS)]
 
 
-class Fault(ResponseModel):
+class ImportFault(ResponseModel):
     """An error in one row, numbered as in a spreadsheet; row 0 means the whole file. It never quotes the cell."""
 
     row: int
@@ -116,7 +116,7 @@ class Fault(ResponseModel):
     hint: str
 
 
-class Listed(ResponseModel):
+class ListedImport(ResponseModel):
     id: UUID
     kind: str
     filename: str
@@ -194,8 +194,8 @@ class ImportUndo(ResponseModel):
     kept_records: Annotated[list[KeptRecord], Constraint(description="The first thousand.")]
 
 
-class Import(Listed):
-    faults: Annotated[list[Fault], Constraint(description="The first thousand.")]
+class Import(ListedImport):
+    faults: Annotated[list[ImportFault], Constraint(description="The first thousand.")]
     columns: Annotated[list[ImportColumn], Constraint(description="One for each entry of `header`.")]
     value_columns: Annotated[
         list[ValueColumn], Constraint(description="The columns that are read by their values, until the import ends.")
@@ -212,7 +212,7 @@ class Import(Listed):
 
 
 class Imports(ResponseModel):
-    items: list[Listed]
+    items: list[ListedImport]
 
 
 _UPLOAD_PARAMETERS: Final = (

@@ -18,7 +18,7 @@ from threefold_crm.readiness.incidents import opening, review
 _MAX_LISTED: Final = 200
 
 
-class Incident(ResponseModel):
+class IncidentResponse(ResponseModel):
     id: UUID
     title: str
     scenario: str
@@ -28,7 +28,7 @@ class Incident(ResponseModel):
 
 
 class Incidents(ResponseModel):
-    items: list[Incident]
+    items: list[IncidentResponse]
 
 
 class IncidentStep(ResponseModel):
@@ -58,7 +58,7 @@ class IncidentLoss(ResponseModel):
 
 
 class IncidentReview(ResponseModel):
-    incident: Incident
+    incident: IncidentResponse
     times: Annotated[
         dict[str, IncidentMilestone],
         Constraint(description="detected, decided, calls_moved, restored, first_told, last_told and resolved."),

@@ -20,7 +20,7 @@ from threefold_crm.request_context import Reply, Tx
 from threefold_crm.services import edge_services_of
 
 
-class Intake(ResponseModel):
+class IntakeResponse(ResponseModel):
     """A request that was accepted while the database did not accept changes."""
 
     id: UUID
@@ -41,7 +41,7 @@ class Intake(ResponseModel):
     ]
 
 
-class Taken(Intake):
+class Taken(IntakeResponse):
     """The response with status 202."""
 
     message: str
@@ -55,7 +55,7 @@ DEFERRED: Final = SuccessResponse(
 
 
 class Intakes(ResponseModel):
-    items: list[Intake]
+    items: list[IntakeResponse]
 
 
 class ReadOnly(RequestModel):
@@ -80,7 +80,7 @@ class Mode(ResponseModel):
     summary="Read the state of a deferred request",
     tag="intake",
     needs=permissions.Permission.SELF,
-    responses=(SuccessResponse(200, "The deferred request.", Intake),),
+    responses=(SuccessResponse(200, "The deferred request.", IntakeResponse),),
 )
 async def _get_deferred(call: Call) -> Response:
     found = await edge_services_of(call.request).intake.one(call.ctx.actor, call.id)
@@ -111,7 +111,7 @@ async def _list_deferred(call: Call) -> Response:
     summary="Mark a rejected request as handled",
     tag="intake",
     needs=permissions.Permission.WORK,
-    responses=(SuccessResponse(200, "The deferred request.", Intake),),
+    responses=(SuccessResponse(200, "The deferred request.", IntakeResponse),),
     writes=True,
 )
 async def _mark_handled(call: Call) -> Response:

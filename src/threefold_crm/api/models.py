@@ -321,7 +321,7 @@ PAGE: Final = {name: page_of(kind) for name, kind in RECORD_TYPES.items()}
 BULK: Final = {name: bulk_of(kind) for name, kind in RECORD_TYPES.items()}
 
 
-class Entry(ResponseModel):
+class TimelineChange(ResponseModel):
     """One change in a record's timeline."""
 
     version: int
@@ -341,5 +341,5 @@ class Entry(ResponseModel):
 
 
 class Timeline(ResponseModel):
-    items: list[Entry]
+    items: list[TimelineChange]
     next: Annotated[int | None, Constraint(description="The cursor for `after`; null on the last page.")]

@@ -52,7 +52,7 @@ class ViewSave(RequestModel):
     shared: Annotated[bool, Constraint(description="Whether all employees can use it.")] = False
 
 
-class View(ResponseModel):
+class SavedView(ResponseModel):
     id: UUID
     kind: str
     name: str
@@ -66,7 +66,7 @@ class View(ResponseModel):
 
 
 class Views(ResponseModel):
-    items: list[View]
+    items: list[SavedView]
 
 
 @operation(
@@ -93,7 +93,7 @@ async def _list_views(call: Call) -> Response:
     tag="views",
     needs=permissions.Permission.VIEW,
     request_body=Body(ViewSave),
-    responses=(SuccessResponse(200, "The saved view.", View),),
+    responses=(SuccessResponse(200, "The saved view.", SavedView),),
     writes=True,
 )
 async def _save_view(call: Call) -> Response:

@@ -67,7 +67,7 @@ class WebhookChange(RequestModel):
     active: bool = True
 
 
-class Webhook(ResponseModel):
+class WebhookSubscription(ResponseModel):
     id: UUID
     url: str
     description: str
@@ -81,14 +81,14 @@ class Webhook(ResponseModel):
     updated_by: UUID | None
 
 
-class WebhookMade(Webhook):
+class WebhookMade(WebhookSubscription):
     """A webhook with its secret. Only this response contains the secret."""
 
     secret: str
 
 
 class Webhooks(ResponseModel):
-    items: list[Webhook]
+    items: list[WebhookSubscription]
 
 
 class Delivery(ResponseModel):
@@ -174,7 +174,7 @@ async def _create_webhook(call: Call) -> Response:
     summary="Read one webhook",
     tag="webhooks",
     needs=permissions.Permission.ADMINISTER,
-    responses=(SuccessResponse(200, "The webhook.", Webhook, headers=("ETag",)),),
+    responses=(SuccessResponse(200, "The webhook.", WebhookSubscription, headers=("ETag",)),),
 )
 async def _get_webhook(call: Call) -> Response:
     async with call.ctx.read() as connection:
@@ -197,7 +197,7 @@ async def _version(tx: Tx, webhook: UUID) -> int:
     needs=permissions.Permission.ADMINISTER,
     headers=("If-Match",),
     request_body=Body(WebhookChange),
-    responses=(SuccessResponse(200, "The webhook.", Webhook, headers=("ETag",)),),
+    responses=(SuccessResponse(200, "The webhook.", WebhookSubscription, headers=("ETag",)),),
     writes=True,
 )
 async def _update_webhook(call: Call) -> Response:
