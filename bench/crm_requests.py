@@ -27,7 +27,7 @@ from bench.crm_load import LoadRequest, RequestFactory
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.authentication import token_digest
 from threefold_crm.model.list_query import PagePosition
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.sql.database import SESSION, Database
 
 # The operations, and the highest rate per second for which proofs are prepared.
@@ -116,7 +116,7 @@ def capture(conninfo: str, size: Size, operation: str) -> list[Step]:
 async def _capture(conninfo: str, size: Size, operation: str) -> list[Step]:
     ask = asks(operation, size)
     steps: list[Step] = []
-    actor = Actor(Role.EMPLOYEE, user=_EMPLOYEE, device=UUID(int=2), name="Emma Employee")
+    actor = Actor(UserRole.EMPLOYEE, user=_EMPLOYEE, device=UUID(int=2), name="Emma Employee")
     async with Database(conninfo, SystemClock()) as database, world(database, actor, Path("/nowhere")) as crm:
         for number in range(_CAPTURED):
             request = ask(10**9 + number)

@@ -25,7 +25,7 @@ Connection = psycopg.AsyncConnection[Row]
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class RecordChange:
     """A record that a transaction changed.
 
     ``contact``: the customer that the record belongs to. The live stream sends the change to that customer's pages.
@@ -48,7 +48,7 @@ class Tx:
     actor: Actor
     now: datetime
     new_id: Callable[[], UUID]
-    changed: set[Change] = field(default_factory=set)
+    changed: set[RecordChange] = field(default_factory=set)
     bulky: bool = False
 
 

@@ -22,7 +22,7 @@ from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.request_context import Row, Tx
 
 
-class Intake(Protocol):
+class IntakeService(Protocol):
     """The requests that were accepted while the database was unavailable."""
 
     async def one(self, actor: Actor, id_: UUID) -> Row: ...
@@ -45,7 +45,7 @@ class ReadOnlySwitch(Protocol):
 @dataclass(frozen=True, slots=True)
 class EdgeServices:
     site: Callable[[], ServingSite]
-    intake: Intake
+    intake: IntakeService
     read_only: ReadOnlySwitch
     invite: Callable[[Tx, UUID], Awaitable[str]]  # returns the user's secret link
 

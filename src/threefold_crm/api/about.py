@@ -17,7 +17,7 @@ from threefold_crm.api.models import KIND, ResponseModel
 from threefold_crm.api.operations import Call, Param, SuccessResponse, operation
 from threefold_crm.datalog import feed
 from threefold_crm.model import permissions
-from threefold_crm.model.permissions import Role
+from threefold_crm.model.permissions import UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row
@@ -29,7 +29,7 @@ class Me(ResponseModel):
 
     user: UUID | None
     name: str
-    role: Role
+    role: UserRole
     contact: UUID | None
     device: UUID | None
     may: dict[str, list[str]]

@@ -33,7 +33,7 @@ from threefold_crm.exchange import (
     imports,
     value_questions,
 )
-from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.import_choices import ImportChoices
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
@@ -250,13 +250,15 @@ def _import_error(row: Row) -> Invalid:
     )
 
 
-def _choices(given: dict[str, Any]) -> Choices:
+def _choices(given: dict[str, Any]) -> ImportChoices:
     """Convert the query parameters of an upload, or the body of a check, to the choices of an import."""
     options = {name: given[name] for name in import_kinds.OPTIONS if given.get(name)}
     if given.get("columns") or given.get("mapping"):  # the client knows the file
         options.setdefault("other_kind", "import")
     meanings = given.get("meanings") or {}
-    return Choices(given.get("columns"), given.get("mapping"), given.get("duplicates"), options, meanings=meanings)
+    return ImportChoices(
+        given.get("columns"), given.get("mapping"), given.get("duplicates"), options, meanings=meanings
+    )
 
 
 def _upload_parameters(kind: RecordType) -> tuple[Param, ...]:

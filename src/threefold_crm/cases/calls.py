@@ -36,7 +36,7 @@ class NewCaller:
 
 
 @dataclass(frozen=True, slots=True)
-class Call:
+class TelephoneCall:
     """A telephone call, as an employee has entered it.
 
     ``case`` is the issue of type ``kind`` that the call continues, or None for a new issue. ``values`` holds the
@@ -54,7 +54,7 @@ class Call:
     follow_up: datetime | None = None
 
 
-async def save(tx: Tx, call: Call) -> Row:
+async def save(tx: Tx, call: TelephoneCall) -> Row:
     """Save the call and return its issue. A new issue and the task are assigned to the employee who took the call."""
     contact = await _contact(tx, call.caller)
     case = await (_continue_case(tx, call, call.case, contact) if call.case else _open_case(tx, call, contact))
@@ -106,14 +106,14 @@ async def _new_contact(tx: Tx, caller: NewCaller) -> UUID:
     return made
 
 
-async def _open_case(tx: Tx, call: Call, contact: UUID) -> Row:
+async def _open_case(tx: Tx, call: TelephoneCall, contact: UUID) -> Row:
     values = {"contact_id": contact, "subject": call.subject, "body": call.text, "assignee_id": tx.actor.user}
     case = await cases.open_case(tx, call.kind, {**values, **call.values})
     await _note_call(tx, call, case, f"Called about: {call.subject}", internal=True)
     return case
 
 
-async def _continue_case(tx: Tx, call: Call, id_: UUID, contact: UUID) -> Row:
+async def _continue_case(tx: Tx, call: TelephoneCall, id_: UUID, contact: UUID) -> Row:
     gone = await repository.missing(tx.connection, [("case", call.kind.name, id_)])
     case = None if gone else await case_clocks.lock_merge_target(tx, call.kind, id_)
     if case is None or case["contact_id"] != contact:
@@ -122,7 +122,7 @@ async def _continue_case(tx: Tx, call: Call, id_: UUID, contact: UUID) -> Row:
     return await records.update(tx, call.kind, case["id"], call.values, None)
 
 
-async def _note_call(tx: Tx, call: Call, case: Row, body: str, *, internal: bool) -> None:
+async def _note_call(tx: Tx, call: TelephoneCall, case: Row, body: str, *, internal: bool) -> None:
     values = {"contact_id": case["contact_id"], _CASE_COLUMN[call.kind.name]: case["id"], "body": body}
     await records.create(
         tx, RECORD_TYPES["interactions"], {**values, "channel": "call", "direction": "in", "internal": internal}

@@ -24,10 +24,10 @@ import psycopg
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
-from threefold_crm.datalog.presence import Presence, Visit
+from threefold_crm.datalog.presence import CasePresence, CaseVisit
 from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import CUSTOMER_READABLE
-from threefold_crm.request_context import Change
+from threefold_crm.request_context import RecordChange
 from threefold_crm.sql.database import Database
 
 _CHANNEL: Final = "crm_live"
@@ -49,10 +49,10 @@ READS: Final = "reads"
 Event = tuple[str, UUID]
 
 
-class Subscription(AsyncIterator[Event]):
+class PageSubscription(AsyncIterator[Event]):
     """The events for one page, starting with its subscription. `aclose` ends it."""
 
-    def __init__(self, actor: Actor, pages: set[Subscription]) -> None:
+    def __init__(self, actor: Actor, pages: set[PageSubscription]) -> None:
         self.actor = actor
         self._pages = pages
         self._waiting: dict[Event, None] = {}
@@ -73,7 +73,7 @@ class Subscription(AsyncIterator[Event]):
         self._pages.discard(self)
         self._wake.set()
 
-    def notify(self, changed: Iterable[Change]) -> None:
+    def notify(self, changed: Iterable[RecordChange]) -> None:
         for change in changed:
             if change.kind == EVERYTHING[0]:
                 self.notify_everything()
@@ -91,7 +91,7 @@ class Subscription(AsyncIterator[Event]):
             self._waiting[event] = None
         self._wake.set()
 
-    def _is_visible(self, change: Change) -> bool:
+    def _is_visible(self, change: RecordChange) -> bool:
         if change.kind in (NOTIFICATIONS, READS):
             return change.id == self.actor.user
         if not self.actor.is_customer or change.kind in CUSTOMER_READABLE:
@@ -99,7 +99,7 @@ class Subscription(AsyncIterator[Event]):
         return change.contact is not None and change.contact == self.actor.contact
 
 
-async def publish_once(database: Database, changed: Iterable[Change]) -> None:
+async def publish_once(database: Database, changed: Iterable[RecordChange]) -> None:
     """Send the changes of a committed transaction from a process that has no hub. Raises no errors."""
     packed = [[change.kind, str(change.id), str(change.contact or "")] for change in changed]
     payload = json.dumps(["", packed])
@@ -118,14 +118,14 @@ class ChangeHub:
         self._database = database
         self._clock = clock
         self._sender_id = clock.new_id()[:12]
-        self._pages: set[Subscription] = set()
-        self._unsent: dict[Change, None] = {}
-        self._presence = Presence()
-        self._unsent_visits: dict[Visit, bool] = {}
+        self._pages: set[PageSubscription] = set()
+        self._unsent: dict[RecordChange, None] = {}
+        self._presence = CasePresence()
+        self._unsent_visits: dict[CaseVisit, bool] = {}
         self._task: asyncio.Task[None] | None = None
         database.after_commit.append(self.publish)
 
-    def publish(self, changed: Iterable[Change]) -> None:
+    def publish(self, changed: Iterable[RecordChange]) -> None:
         """Send the changes of a committed transaction. Returns immediately and raises no errors."""
         changed = list(changed)
         if not changed:
@@ -134,16 +134,16 @@ class ChangeHub:
         if self._task is not None:
             self._unsent.update(dict.fromkeys(changed))
             if len(self._unsent) > _MAX_UNSENT:
-                self._unsent = {Change(*EVERYTHING): None}
+                self._unsent = {RecordChange(*EVERYTHING): None}
 
-    def subscribe(self, actor: Actor) -> Subscription:
+    def subscribe(self, actor: Actor) -> PageSubscription:
         """Subscribe to the changes of the records that the actor may see, as (kind, id).
 
         `EVERYTHING` replaces events that were lost.
         """
-        return Subscription(actor, self._pages)
+        return PageSubscription(actor, self._pages)
 
-    def announce(self, visit: Visit, *, present: bool) -> None:
+    def announce(self, visit: CaseVisit, *, present: bool) -> None:
         """Start, repeat or end a visit, in all processes. Returns immediately and raises no errors."""
         self._presence.set(visit, self._clock.monotonic(), present=present)
         if self._task is not None:
@@ -170,7 +170,7 @@ class ChangeHub:
         for page in list(self._pages):
             await page.aclose()
 
-    def _notify_pages(self, changed: Iterable[Change]) -> None:
+    def _notify_pages(self, changed: Iterable[RecordChange]) -> None:
         for page in self._pages:
             page.notify(changed)
 
@@ -219,7 +219,7 @@ class ChangeHub:
         with suppress(ValueError, TypeError, AttributeError):  # a NOTIFY of another program
             sender, case, user, name, page, present = json.loads(payload)
             if sender != self._sender_id:
-                visit = Visit(UUID(case), UUID(user), str(name), str(page))
+                visit = CaseVisit(UUID(case), UUID(user), str(name), str(page))
                 self._presence.set(visit, self._clock.monotonic(), present=bool(present))
 
     async def _send(self, connection: psycopg.AsyncConnection[tuple[object, ...]]) -> None:
@@ -243,5 +243,5 @@ class ChangeHub:
             if sender == self._sender_id:
                 return
             self._notify_pages(
-                [Change(kind, UUID(id_), UUID(contact) if contact else None) for kind, id_, contact in part]
+                [RecordChange(kind, UUID(id_), UUID(contact) if contact else None) for kind, id_, contact in part]
             )

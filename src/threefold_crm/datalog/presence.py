@@ -15,7 +15,7 @@ LIFETIME_S: Final = 25.0
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class CaseVisit:
     """An open page of a case. ``page``: an id of its live stream, or `WRITING` for the user's reply."""
 
     case: UUID
@@ -27,12 +27,12 @@ class Visit:
 WRITING: Final = "writing"
 
 
-class Presence:
+class CasePresence:
     def __init__(self) -> None:
-        self._expiry: dict[UUID, dict[Visit, float]] = {}  # by case
+        self._expiry: dict[UUID, dict[CaseVisit, float]] = {}  # by case
         self._swept_at = 0.0
 
-    def set(self, visit: Visit, now: float, *, present: bool) -> None:
+    def set(self, visit: CaseVisit, now: float, *, present: bool) -> None:
         """Start, repeat or end a visit."""
         self._expiry.setdefault(visit.case, {})[visit] = now + LIFETIME_S if present else now
         if now - self._swept_at > LIFETIME_S:
@@ -47,5 +47,5 @@ class Presence:
         viewers = {visit.user: visit.name for visit in visits if visit.page != WRITING}
         return sorted((name, id_ in writers) for id_, name in viewers.items())
 
-    def _current(self, case: UUID, now: float) -> dict[Visit, float]:
+    def _current(self, case: UUID, now: float) -> dict[CaseVisit, float]:
         return {visit: until for visit, until in self._expiry.get(case, {}).items() if until > now}

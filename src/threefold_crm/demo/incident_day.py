@@ -23,7 +23,7 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.settings.components import open_parts
 from threefold_crm.demo.incident_outcome import IncidentOutcome, OutreachVerdict, Waits, judge_outreach
 from threefold_crm.demo.incident_staff import PlanPages, Staff
-from threefold_crm.demo.mail_server import MailServer, mail_server
+from threefold_crm.demo.mail_server import DemoMailServer, mail_server
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.switch_watch import compare_questions, fail_back, follow_failover, together
 from threefold_crm.demo.telephone import TelephoneSystem, telephone_system
@@ -76,7 +76,7 @@ class IncidentDay:
     staff: Staff
     pages: PlanPages
     telephone: TelephoneSystem
-    mail: MailServer
+    mail: DemoMailServer
     outcome: IncidentOutcome = field(default_factory=IncidentOutcome)
     destroyed_at: float = 0.0
     incident: str = ""
@@ -233,7 +233,7 @@ def _complete_settings(file: Path, *sections: str) -> None:
     file.write_text("\n".join([settings.as_string(), *sections]))
 
 
-async def _morning(demo: TwoSites, telephone: TelephoneSystem, mail: MailServer) -> IncidentDay:
+async def _morning(demo: TwoSites, telephone: TelephoneSystem, mail: DemoMailServer) -> IncidentDay:
     one, other = demo.sites
     demo.narrator.act(
         1,

@@ -14,7 +14,7 @@ from threefold.kernel.clock import Clock
 
 
 @dataclass(frozen=True, slots=True)
-class ReceivedMail:
+class KeptMail:
     """An e-mail that the demo's mail server has received.
 
     ``at`` is from the monotonic clock, and ``recipient`` is in lower case.
@@ -26,10 +26,10 @@ class ReceivedMail:
 
 
 @dataclass(slots=True)
-class MailServer:
+class DemoMailServer:
     clock: Clock
     port: int = 0
-    received: list[ReceivedMail] = field(default_factory=list)
+    received: list[KeptMail] = field(default_factory=list)
 
     @property
     def settings(self) -> str:
@@ -40,13 +40,13 @@ class MailServer:
 
     async def handle_DATA(self, _server: SMTP, _session: Session, envelope: Envelope) -> str:  # noqa: N802 - aiosmtpd's
         subject = str(message_from_bytes(envelope.original_content or b"", policy=policy.default)["Subject"])
-        self.received += [ReceivedMail(self.clock.monotonic(), each.lower(), subject) for each in envelope.rcpt_tos]
+        self.received += [KeptMail(self.clock.monotonic(), each.lower(), subject) for each in envelope.rcpt_tos]
         return "250 OK"
 
 
 @asynccontextmanager
-async def mail_server(clock: Clock) -> AsyncIterator[MailServer]:
-    server = MailServer(clock)
+async def mail_server(clock: Clock) -> AsyncIterator[DemoMailServer]:
+    server = DemoMailServer(clock)
     listener = await asyncio.get_running_loop().create_server(
         lambda: SMTP(server, hostname="localhost", enable_SMTPUTF8=True), "127.0.0.1", 0
     )

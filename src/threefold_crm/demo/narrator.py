@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class Picture:
+class DemoPicture:
     """The current state, updated every half second."""
 
     acked: int = 0  # changes acknowledged so far
@@ -32,4 +32,4 @@ class Narrator(Protocol):
         """Report a step that takes a while."""
         ...
 
-    def picture(self, picture: Picture) -> None: ...
+    def picture(self, picture: DemoPicture) -> None: ...

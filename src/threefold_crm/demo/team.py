@@ -14,7 +14,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.settings.components import Components
 from threefold_crm.demo.ledger import Ack, AckReader
-from threefold_crm.demo.narrator import Narrator, Picture
+from threefold_crm.demo.narrator import DemoPicture, Narrator
 from threefold_crm.demo.outcome import Throughput
 
 CLIENTS = 8
@@ -107,7 +107,7 @@ class PictureUpdater:
             pace = Throughput.of(self._team.recent(), _RECENT_S)
             leader = self.leader
             self._narrator.picture(
-                Picture(
+                DemoPicture(
                     acked=len(self._team.acks),
                     per_second=tuple(self._rates),
                     p50_ms=pace.p50_ms,

@@ -69,7 +69,7 @@ class ContactCentre(asyncio.DatagramProtocol):
 
 
 @dataclass(slots=True)
-class Call:
+class SipCall:
     """One call through the proxy at ``port``. Close it, or use `hang_up`."""
 
     port: int
@@ -241,7 +241,7 @@ class KamailioSystem(TelephoneSystem):
             await self.child.stop(within=2)
 
     async def place_call(self, within: float = _RING_S) -> Centre | None:
-        with closing(Call(self.sip_port, SystemClock().new_id())) as call:
+        with closing(SipCall(self.sip_port, SystemClock().new_id())) as call:
             answered = await call.dial(within)
             await call.hang_up(within)
         return "main" if answered == "main" else "second" if answered == "second" else None

@@ -29,7 +29,7 @@ from threefold.settings.components import Components, journal_of, open_parts
 from threefold.settings.home import Home
 from threefold.storage.server.server_process import create_bucket
 from threefold_crm.demo.customers import FILED, Customers, QuestionsVerdict
-from threefold_crm.demo.narrator import Narrator, Picture
+from threefold_crm.demo.narrator import DemoPicture, Narrator
 from threefold_crm.edge.device_client import DeviceClient
 
 CUSTOMERS: Final = 6
@@ -257,7 +257,7 @@ async def _draw(demo: TwoSites) -> None:
         rates = [sum(now - age - 1 <= each.confirmed_at < now - age for each in promised) for age in range(20, -1, -1)]
         waits = sorted(each.confirmed_at - each.asked for each in promised if now - each.confirmed_at < 5)
         demo.narrator.picture(
-            Picture(
+            DemoPicture(
                 acked=len(promised),
                 per_second=tuple(rates),
                 p50_ms=waits[len(waits) // 2] * 1000 if waits else 0.0,

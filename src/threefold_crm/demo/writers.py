@@ -30,7 +30,7 @@ Connection = psycopg.AsyncConnection[DictRow]
 _POOL = 3_000  # how many rows of each table the writers change
 
 
-class Writer:
+class SimulatedWriter:
     """One writer with one connection."""
 
     def __init__(self, number: int, seed: int, ledger: LedgerWriter, clock: Clock, pause: float) -> None:
@@ -178,7 +178,7 @@ async def write(dsn: str, path: Path, *, clients: int, seed: int, pause: float, 
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     ledger, clock = LedgerWriter(path, who), SystemClock()
-    staff = [Writer(number, seed, ledger, clock, pause) for number in range(clients)]
+    staff = [SimulatedWriter(number, seed, ledger, clock, pause) for number in range(clients)]
     working = [asyncio.create_task(writer.work(dsn, stop, reconnect=reconnect)) for writer in staff]
     stopped = asyncio.create_task(stop.wait())
     while not stop.is_set() and any(not task.done() for task in working):

@@ -17,8 +17,8 @@ from webauthn import base64url_to_bytes
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, sessions
-from threefold_crm.edge.audit import AuditEntry, add
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.audit import AuditEvent, add
+from threefold_crm.edge.authentication import UserSession
 from threefold_crm.edge.components import Edge
 from threefold_crm.edge.request_context import EdgeRequestContext
 from threefold_crm.edge.signin_routes import AnEdge
@@ -28,12 +28,12 @@ from threefold_crm.request_context import Row, Tx
 router = APIRouter()
 
 
-async def session_of(request: Request) -> Session:
+async def session_of(request: Request) -> UserSession:
     ctx: EdgeRequestContext = request.state.ctx
     return ctx.session
 
 
-ASession = Annotated[Session, Depends(session_of)]
+ASession = Annotated[UserSession, Depends(session_of)]
 
 
 @router.get("/me")
@@ -45,7 +45,7 @@ async def me(session: ASession) -> Response:
 async def signout(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         await sessions.end(tx, user_of(session), session.id)
-        await add(tx.connection, AuditEntry("signout", session.actor, "users", session.actor.user))
+        await add(tx.connection, AuditEvent("signout", session.actor, "users", session.actor.user))
     await edge.streams.check()
     response = request_models.no_content()
     response.headers.append("set-cookie", sessions.no_cookie())
@@ -93,7 +93,7 @@ async def my_sessions(session: ASession, edge: AnEdge) -> Response:
 async def end_session(ended: UUID, session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         await sessions.end(tx, user_of(session), ended)
-        await add(tx.connection, AuditEntry("signout", session.actor, "users", session.actor.user))
+        await add(tx.connection, AuditEvent("signout", session.actor, "users", session.actor.user))
     await edge.streams.check()
     return request_models.no_content()
 
@@ -165,7 +165,7 @@ async def change_password(sent: request_models.NewPassword, session: ASession, e
     return request_models.no_content()
 
 
-def user_of(session: Session) -> UUID:
+def user_of(session: UserSession) -> UUID:
     """The id of the session's user."""
     assert session.actor.user is not None  # noqa: S101 - a session always has a user
     return session.actor.user
@@ -185,7 +185,7 @@ def link(edge: Edge, token: str) -> str:
     return f"{edge.origin.url}/join#{token}"
 
 
-async def _thumbprint(request: Request, session: Session, edge: Edge) -> str:
+async def _thumbprint(request: Request, session: UserSession, edge: Edge) -> str:
     """The thumbprint of the key of the session's device, which signed this request's proof."""
     del request
     async with edge.database.read() as connection:
@@ -195,7 +195,7 @@ async def _thumbprint(request: Request, session: Session, edge: Edge) -> str:
 
 
 async def _note(tx: Tx, what: str, name: str) -> None:
-    await add(tx.connection, AuditEntry(what, tx.actor, "users", tx.actor.user, detail={"name": name} if name else {}))
+    await add(tx.connection, AuditEvent(what, tx.actor, "users", tx.actor.user, detail={"name": name} if name else {}))
 
 
 def _passkey(row: Row) -> dict[str, object]:

@@ -23,7 +23,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.ui.web import assets
 from threefold_crm.edge import account_routes, intake, people_routes, read_only_state, signin_routes
 from threefold_crm.edge.background import BackgroundTask, running_tasks
-from threefold_crm.edge.components import Edge, Rates
+from threefold_crm.edge.components import Edge, EdgeRateLimits
 from threefold_crm.edge.gate import LOST, EdgeMiddleware
 from threefold_crm.edge.headers import origin_of
 from threefold_crm.edge.intake import Deferred, IntakeStores
@@ -83,7 +83,7 @@ class AppDeps:
     opens: Sequence[Resource] = ()
     loops: Sequence[BackgroundTask] = ()
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
-    rates: Rates = field(default_factory=Rates)
+    rates: EdgeRateLimits = field(default_factory=EdgeRateLimits)
     stores: IntakeStores | None = None
     about: SiteInfo = field(default_factory=SiteInfo)
     read_only: read_only_state.ReadOnlyState = read_only_state.WRITABLE

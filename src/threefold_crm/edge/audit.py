@@ -41,7 +41,7 @@ _TRIM: Final = """
 
 
 @dataclass(frozen=True, slots=True)
-class AuditEntry:
+class AuditEvent:
     what: str
     actor: Actor | None = None
     kind: str = ""
@@ -55,7 +55,7 @@ class AuditEntry:
         return self.what, user, device, self.kind, self.record, self.address, Jsonb(detail)
 
 
-async def add(connection: Connection, note: AuditEntry) -> None:
+async def add(connection: Connection, note: AuditEvent) -> None:
     """Write an entry in the current transaction."""
     await connection.execute(_INSERT, note.values())
 
@@ -66,10 +66,10 @@ class AuditBuffer:
     def __init__(self, database: Database, clock: Clock) -> None:
         self._database = database
         self._clock = clock
-        self._buffer: list[AuditEntry] = []
+        self._buffer: list[AuditEvent] = []
         self._trimmed = float("-inf")
 
-    def note(self, note: AuditEntry) -> None:
+    def note(self, note: AuditEvent) -> None:
         """Buffer an entry. It never fails and never waits."""
         if len(self._buffer) >= _MAX_BUFFERED:
             log_event("audit notes were lost", level="error", count=len(self._buffer) // 2)
@@ -118,7 +118,7 @@ class AuditBuffer:
                 many = (await tx.connection.execute(_TRIM, [_TRIM_BATCH])).rowcount
                 if not many:  # another process is deleting them
                     return deleted
-                note = AuditEntry("trimmed", SYSTEM, detail={"entries": str(many), "days": str(row["audit_days"])})
+                note = AuditEvent("trimmed", SYSTEM, detail={"entries": str(many), "days": str(row["audit_days"])})
                 await add(tx.connection, note)
             deleted += many
 

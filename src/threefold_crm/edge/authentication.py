@@ -43,7 +43,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.errors import BadProof, Unauthenticated
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.request_context import Connection, Row
 
 _SEEN_EVERY: Final = timedelta(seconds=60)
@@ -255,7 +255,7 @@ def _array(elements: list[Any]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class UserSession:
     """The session of a request: the user and the device, as the database has them now."""
 
     id: UUID
@@ -269,7 +269,7 @@ class Session:
 @dataclass(slots=True)
 class _Pending:
     query: ProofQuery
-    answer: asyncio.Future[Session | None]
+    answer: asyncio.Future[UserSession | None]
 
 
 def token_digest(token: str) -> bytes:
@@ -306,7 +306,7 @@ class Authenticator:
             _cancel(self._query)
         self._wake.set()
 
-    async def admit(self, token: str, proof: Proof) -> Session:
+    async def admit(self, token: str, proof: Proof) -> UserSession:
         """The session of a request with this token. Raises Unauthenticated, BadProof for a replay, Unavailable."""
         session = await self._verify(token_digest(token), proof)
         if session is None:
@@ -317,7 +317,7 @@ class Authenticator:
         """Spend the proof of a request without a session. Raises BadProof for a replay, Unavailable."""
         await self._verify(None, proof)
 
-    async def _verify(self, token: bytes | None, proof: Proof) -> Session | None:
+    async def _verify(self, token: bytes | None, proof: Proof) -> UserSession | None:
         query = ProofQuery(token, proof, self._clock.new_id())
         self._queue.append(waiting := _Pending(query, asyncio.get_running_loop().create_future()))
         self._wake.set()
@@ -486,6 +486,6 @@ def _fail_all(batch: list[_Pending], error: ThreefoldError) -> None:
         _fail(each, error)
 
 
-def _session(row: Row) -> Session:
-    actor = Actor(Role(row["role"]), row["person"], row["device"], row["contact_id"], row["full_name"])
-    return Session(row["session"], actor, row["email"], row["device_name"], row["bearer"], row["expires_at"])
+def _session(row: Row) -> UserSession:
+    actor = Actor(UserRole(row["role"]), row["person"], row["device"], row["contact_id"], row["full_name"])
+    return UserSession(row["session"], actor, row["email"], row["device_name"], row["bearer"], row["expires_at"])

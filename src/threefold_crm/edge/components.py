@@ -21,11 +21,11 @@ from threefold_crm.edge.authentication import Authenticator
 from threefold_crm.edge.commit_probe import CommitProbe
 from threefold_crm.edge.errors import BadProof
 from threefold_crm.edge.filing import DeferredRequestFiler
-from threefold_crm.edge.headers import Origin
+from threefold_crm.edge.headers import PublicOrigin
 from threefold_crm.edge.intake import DeferredRequests, IntakeStores
-from threefold_crm.edge.limits import Buckets, Rate
+from threefold_crm.edge.limits import BucketRate, Buckets
 from threefold_crm.edge.passkeys import Passkeys
-from threefold_crm.edge.problems import Problem
+from threefold_crm.edge.problems import ProblemDetails
 from threefold_crm.edge.request_context import ConnectionLimit
 from threefold_crm.edge.running_requests import RunningRequests
 from threefold_crm.edge.sessions import Lifetimes
@@ -34,9 +34,9 @@ from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection
 from threefold_crm.sql.database import Database
 
-_BEGIN: Final = Rate(burst=40, per_second=0.5)
-_FAILURES: Final = Rate(burst=100, per_second=2)
-_SESSION: Final = Rate(burst=300, per_second=100)
+_BEGIN: Final = BucketRate(burst=40, per_second=0.5)
+_FAILURES: Final = BucketRate(burst=100, per_second=2)
+_SESSION: Final = BucketRate(burst=300, per_second=100)
 _PRUNE_INTERVAL_SECONDS: Final = 60.0
 _PRUNE_STATEMENTS: Final = (
     "DELETE FROM edge.proofs WHERE forget_at < now()",
@@ -48,27 +48,27 @@ _PRUNE_STATEMENTS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Rates:
+class EdgeRateLimits:
     """The rate limits.
 
     ``begin``: requests to the endpoints without a session, per address. ``failures``: requests with an invalid session
     or proof, per address. ``session``: all other requests, per session of an employee and per customer.
     """
 
-    begin: Rate = _BEGIN
-    failures: Rate = _FAILURES
-    session: Rate = _SESSION
+    begin: BucketRate = _BEGIN
+    failures: BucketRate = _FAILURES
+    session: BucketRate = _SESSION
 
 
 @dataclass
 class Edge:
     database: Database
     clock: Clock
-    origin: Origin
+    origin: PublicOrigin
     title: str = "Threefold"
     trust_proxy: bool = False
     lifetimes: Lifetimes = field(default_factory=Lifetimes)
-    rates: Rates = field(default_factory=Rates)
+    rates: EdgeRateLimits = field(default_factory=EdgeRateLimits)
     stores: IntakeStores | None = None
     about: SiteInfo = field(default_factory=SiteInfo)
     read_only: read_only_state.ReadOnlyState = read_only_state.WRITABLE  # the setting of this process
@@ -136,7 +136,7 @@ class Edge:
             token=token,
         )
 
-    def page_of(self, request: Request, problem: Problem) -> Response | None:
+    def page_of(self, request: Request, problem: ProblemDetails) -> Response | None:
         """The error as an HTML page if a browser navigated here; None: answer with problem+json."""
         if headers.RequestHeaders(request.scope["headers"]).navigates(request.method):
             return self.problem_page(request, problem.content())

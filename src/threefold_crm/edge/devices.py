@@ -87,7 +87,7 @@ async def revoke(tx: Tx, user: UUID, device: UUID) -> Row:
     await tx.connection.execute(
         "UPDATE edge.sessions SET ended_at = now() WHERE device_id = %s AND ended_at IS NULL", (device,)
     )
-    await audit.add(tx.connection, audit.AuditEntry("device-revoked", tx.actor, "devices", device))
+    await audit.add(tx.connection, audit.AuditEvent("device-revoked", tx.actor, "devices", device))
     return row
 
 
@@ -105,7 +105,7 @@ async def revoke_all(tx: Tx, user: UUID) -> tuple[int, int]:
            WHERE user_id = %s AND used_at IS NULL AND withdrawn_at IS NULL""",
         (user,),
     )
-    await audit.add(tx.connection, audit.AuditEntry("person-revoked", tx.actor, "users", user))
+    await audit.add(tx.connection, audit.AuditEvent("person-revoked", tx.actor, "users", user))
     return devices.rowcount, sessions.rowcount
 
 

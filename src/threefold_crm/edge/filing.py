@@ -33,11 +33,11 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.edge import deferrable, idempotency, intake, rejected_intakes
-from threefold_crm.edge.audit import AuditBuffer, AuditEntry
+from threefold_crm.edge.audit import AuditBuffer, AuditEvent
 from threefold_crm.edge.deferrable import Envelope
 from threefold_crm.edge.intake import DeferredRequests, IntakeStores
 from threefold_crm.model.errors import Conflict
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.request_context import Connection, Reply, Tx, Work
 from threefold_crm.sql.database import Database
 
@@ -311,10 +311,10 @@ class FilingRequestContext:
         )
 
     def audit_view(self, kind: str, record: UUID) -> None:
-        self._audit.note(AuditEntry("saw", self.actor, kind, record))
+        self._audit.note(AuditEvent("saw", self.actor, kind, record))
 
     def audit_action(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
-        self._audit.note(AuditEntry(what, self.actor, kind, record, "", detail))
+        self._audit.note(AuditEvent(what, self.actor, kind, record, "", detail))
 
 
 class _FilingRefused(Exception):  # used only in this module
@@ -354,7 +354,7 @@ async def _author(connection: Connection, envelope: Envelope) -> tuple[Actor | N
         return None, _GONE
     if not row["holds"]:
         return None, _REVOKED
-    return Actor(Role(row["role"]), envelope.user, envelope.device, row["contact_id"], row["full_name"]), ""
+    return Actor(UserRole(row["role"]), envelope.user, envelope.device, row["contact_id"], row["full_name"]), ""
 
 
 def _problem(detail: str, status: int = 403) -> bytes:

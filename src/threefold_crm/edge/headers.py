@@ -55,7 +55,7 @@ _OVERRIDDEN: Final = frozenset(name for name, _ in (*_SECURITY_HEADERS, _HSTS)) 
 
 
 @dataclass(frozen=True, slots=True)
-class Origin:
+class PublicOrigin:
     """The public origin of the CRM. Passkeys are bound to its host, proofs and cookies to the whole origin."""
 
     url: str  # scheme://host[:port], in lower case
@@ -75,7 +75,7 @@ class Origin:
         return self.url + raw_path
 
 
-def origin_of(public_url: str) -> Origin | None:
+def origin_of(public_url: str) -> PublicOrigin | None:
     """The origin of a URL. None for http on another host than localhost: browsers then refuse passkeys and cookies.
 
     The path is ignored: the CRM is served at the root of its host.
@@ -92,7 +92,7 @@ def origin_of(public_url: str) -> Origin | None:
     host = f"[{name}]" if ":" in name else name
     if parts.port not in {None, _PORTS[parts.scheme]}:
         host += f":{parts.port}"
-    return Origin(f"{parts.scheme}://{host}", host, name)
+    return PublicOrigin(f"{parts.scheme}://{host}", host, name)
 
 
 def _normalize_host(name: str) -> str:
@@ -102,7 +102,7 @@ def _normalize_host(name: str) -> str:
     return name.lower() if name.isascii() else name.encode("idna").decode()
 
 
-def with_security_headers(headers: Iterable[tuple[bytes, bytes]], origin: Origin, *, public: bool) -> Pairs:
+def with_security_headers(headers: Iterable[tuple[bytes, bytes]], origin: PublicOrigin, *, public: bool) -> Pairs:
     """The response's headers with the security headers added.
 
     Responses with data are never cached. ``public``: the response may set its own Cache-Control.
@@ -156,7 +156,7 @@ class RequestHeaders:
             return False
         return self.get("sec-fetch-mode") == "navigate" or "text/html" in self.get("accept")
 
-    def from_elsewhere(self, origin: Origin) -> bool:
+    def from_elsewhere(self, origin: PublicOrigin) -> bool:
         """Whether another site caused the request. Requests with an unsafe method are then rejected."""
         given = self.get("origin")
         if given and given.lower() != origin.url:

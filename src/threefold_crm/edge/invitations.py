@@ -21,7 +21,7 @@ from threefold_crm.edge import audit
 from threefold_crm.edge.authentication import token_digest
 from threefold_crm.edge.errors import NoLongerValid
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.readiness.plan.seats import refuse_seat
 from threefold_crm.records import service as records
@@ -60,7 +60,7 @@ async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> IssuedIn
     if person is None or (tx.actor.is_customer and user != tx.actor.user):
         raise NotFound("the user does not exist or is not active")
     own = user == tx.actor.user
-    if not own and not tx.actor.is_administrator and person["role"] != Role.CUSTOMER:
+    if not own and not tx.actor.is_administrator and person["role"] != UserRole.CUSTOMER:
         raise Forbidden("only administrators can invite employees", hint="ask an administrator")
     if not own:  # with a customer's link, a partner's agent would keep an access after the seat is locked
         await refuse_seat(tx.connection, tx.actor)
@@ -70,7 +70,7 @@ async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> IssuedIn
            VALUES (%s, %s, %s, %s, %s, %s)""",
         (invited.id, token_digest(invited.token), user, person["role"], tx.actor.user, invited.expires_at),
     )
-    await audit.add(tx.connection, audit.AuditEntry("invited", tx.actor, "users", user))
+    await audit.add(tx.connection, audit.AuditEvent("invited", tx.actor, "users", user))
     return invited
 
 
@@ -169,7 +169,7 @@ async def withdraw(tx: Tx, invitation: UUID) -> Row:
         raise NotFound("invitation not found")
     if row["state"] == "used":
         raise NoLongerValid(_GONE["used"], hint="revoke the device that was enrolled with it")
-    await audit.add(tx.connection, audit.AuditEntry("invitation-withdrawn", tx.actor, "users", row["user_id"]))
+    await audit.add(tx.connection, audit.AuditEvent("invitation-withdrawn", tx.actor, "users", row["user_id"]))
     return row
 
 

@@ -18,7 +18,7 @@ MAX_BUCKETS: Final = 20_000
 
 
 @dataclass(frozen=True, slots=True)
-class Rate:
+class BucketRate:
     burst: float
     per_second: float
 
@@ -26,7 +26,7 @@ class Rate:
 class Buckets:
     """One bucket per key."""
 
-    def __init__(self, rate: Rate, max_buckets: int = MAX_BUCKETS) -> None:
+    def __init__(self, rate: BucketRate, max_buckets: int = MAX_BUCKETS) -> None:
         self._rate = rate
         self._max_buckets = max_buckets
         self._buckets: dict[str, tuple[float, float]] = {}  # key: tokens, when; oldest use first

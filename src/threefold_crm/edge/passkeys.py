@@ -34,7 +34,7 @@ from webauthn.helpers.structs import (
 from threefold.kernel.errors import NotFound
 from threefold_crm.edge.authentication import token_digest
 from threefold_crm.edge.errors import BadCredentials
-from threefold_crm.edge.headers import Origin
+from threefold_crm.edge.headers import PublicOrigin
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
@@ -61,7 +61,7 @@ class VerifiedPasskey:
 
 
 class Passkeys:
-    def __init__(self, database: Database, origin: Origin, title: str) -> None:
+    def __init__(self, database: Database, origin: PublicOrigin, title: str) -> None:
         self._database = database
         self._origin = origin
         self._title = title

@@ -13,7 +13,7 @@ from starlette.responses import Response
 from threefold.kernel.errors import NotFound
 from threefold_crm.edge import audit, devices, invitations, request_models
 from threefold_crm.edge.account_routes import ASession, invited_answer
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.authentication import UserSession
 from threefold_crm.edge.signin_routes import AnEdge
 from threefold_crm.model.errors import Forbidden, Invalid
 from threefold_crm.request_context import Row
@@ -124,12 +124,12 @@ async def read_audit(  # noqa: PLR0913, PLR0917 - the route's query parameters
     return request_models.json_response({"entries": rows, "next": following})
 
 
-def _require_employee(session: Session) -> None:
+def _require_employee(session: UserSession) -> None:
     if session.actor.is_customer:
         raise NotFound("there is nothing at this address")
 
 
-def _require_administrator(session: Session) -> None:
+def _require_administrator(session: UserSession) -> None:
     _require_employee(session)
     if not session.actor.is_administrator:
         raise Forbidden("only administrators can do that", hint="ask an administrator")

@@ -32,7 +32,7 @@ _CHALLENGE: Final = 'DPoP algs="ES256"'
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class ProblemDetails:
     status: int
     code: str
     detail: str
@@ -87,25 +87,25 @@ _CODES: Final = {
 _DETAILS: Final = {404: "there is nothing at this address", 405: "this address does not support that method"}
 
 
-def problem_of(error: Exception, clock: Clock) -> Problem:
+def problem_of(error: Exception, clock: Clock) -> ProblemDetails:
     """The response for an error. Logs unexpected errors."""
     if isinstance(error, ThreefoldError):
         for kind, status, code in _RESPONSES:
             if isinstance(error, kind):
                 return _known_error(error, status, code, clock)
     if isinstance(error, RequestValidationError):
-        return Problem(422, "invalid", "the request has invalid fields", fields=_fields(error))
+        return ProblemDetails(422, "invalid", "the request has invalid fields", fields=_fields(error))
     if isinstance(error, HTTPException):
         code = _CODES.get(error.status_code, "refused" if error.status_code < 500 else "unavailable")
         detail = _DETAILS.get(error.status_code, str(error.detail))
-        return Problem(error.status_code, code, detail, headers=error.headers or {})
+        return ProblemDetails(error.status_code, code, detail, headers=error.headers or {})
     if isinstance(error, psycopg.Error | psycopg_pool.PoolTimeout | psycopg_pool.TooManyRequests):
         found = _database_error(error)
         if found is not None:
             return found
     incident = clock.new_id()[:12]
     log_event("a request failed", level="error", incident=incident, exc_info=error)
-    return Problem(
+    return ProblemDetails(
         500,
         "internal",
         "internal error",
@@ -114,7 +114,7 @@ def problem_of(error: Exception, clock: Clock) -> Problem:
     )
 
 
-def _known_error(error: ThreefoldError, status: int, code: str, clock: Clock) -> Problem:
+def _known_error(error: ThreefoldError, status: int, code: str, clock: Clock) -> ProblemDetails:
     headers: dict[str, str] = {}
     more: dict[str, str] = {}
     if status == 503 or isinstance(error, errors.InProgress):
@@ -127,7 +127,7 @@ def _known_error(error: ThreefoldError, status: int, code: str, clock: Clock) ->
         headers["WWW-Authenticate"] = f'{_CHALLENGE}, error="invalid_dpop_proof"'
         more["now"] = clock.now().strftime("%Y-%m-%dT%H:%M:%SZ")
     fields = getattr(error, "fields", {})  # of Invalid and similar errors
-    return Problem(status, code, error.message, error.hint, fields, headers, more)
+    return ProblemDetails(status, code, error.message, error.hint, fields, headers, more)
 
 
 def _fields(error: RequestValidationError) -> dict[str, str]:
@@ -140,26 +140,32 @@ def _fields(error: RequestValidationError) -> dict[str, str]:
     return found
 
 
-def _database_error(error: Exception) -> Problem | None:
+def _database_error(error: Exception) -> ProblemDetails | None:
     """The response for an error of the database that the CRM did not handle; None for an unexpected one."""
     if isinstance(error, pg.ReadOnlySqlTransaction):
-        return Problem(503, "read-only", "the CRM takes no changes at the moment", "ask again later", headers=_LATER)
+        return ProblemDetails(
+            503, "read-only", "the CRM takes no changes at the moment", "ask again later", headers=_LATER
+        )
     if isinstance(error, pg.QueryCanceled):
-        return Problem(
+        return ProblemDetails(
             503, "unavailable", "the query took too long and was cancelled", "request less data", headers=_LATER
         )
     if isinstance(error, pg.SerializationFailure | pg.DeadlockDetected | pg.LockNotAvailable):
-        return Problem(503, "unavailable", "a concurrent change interfered", "repeat the request", headers=_LATER)
+        return ProblemDetails(
+            503, "unavailable", "a concurrent change interfered", "repeat the request", headers=_LATER
+        )
     if isinstance(error, pg.UniqueViolation | pg.ExclusionViolation):
-        return Problem(
+        return ProblemDetails(
             409, "conflict", "such a record exists already", "look for it, or change the fields that must be unique"
         )
     if isinstance(error, pg.IntegrityError):
-        return Problem(
+        return ProblemDetails(
             409, "conflict", "the change conflicts with another record", "read the records that it refers to again"
         )
     if isinstance(error, psycopg.DataError):
-        return Problem(422, "invalid", "invalid value", "remove control characters, and use smaller numbers")
+        return ProblemDetails(422, "invalid", "invalid value", "remove control characters, and use smaller numbers")
     if isinstance(error, psycopg.OperationalError | psycopg_pool.PoolTimeout | psycopg_pool.TooManyRequests):
-        return Problem(503, "unavailable", "the database does not answer", "ask again in a moment", headers=_LATER)
+        return ProblemDetails(
+            503, "unavailable", "the database does not answer", "ask again in a moment", headers=_LATER
+        )
     return None

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from psycopg.types.json import Jsonb
 
-from threefold_crm.edge.audit import AuditEntry, add
+from threefold_crm.edge.audit import AuditEvent, add
 from threefold_crm.edge.errors import ReadOnlyError
 from threefold_crm.model.errors import Invalid
 from threefold_crm.request_context import Connection, Row, Tx
@@ -85,7 +85,7 @@ async def keep(tx: Tx, mode: ReadOnlyState) -> None:
         (Jsonb(value), tx.actor.user),
     )
     what = "read-only-on" if mode.on else "read-only-off"
-    await add(tx.connection, AuditEntry(what, tx.actor, detail={"reason": mode.sentence} if mode.on else {}))
+    await add(tx.connection, AuditEvent(what, tx.actor, detail={"reason": mode.sentence} if mode.on else {}))
 
 
 def refusal(mode: ReadOnlyState, now: datetime) -> ReadOnlyError:

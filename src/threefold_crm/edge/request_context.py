@@ -18,8 +18,8 @@ from weakref import WeakValueDictionary
 
 from threefold.kernel.errors import Unavailable
 from threefold_crm.edge import idempotency
-from threefold_crm.edge.audit import AuditBuffer, AuditEntry
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.audit import AuditBuffer, AuditEvent
+from threefold_crm.edge.authentication import UserSession
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.errors import TooMany
 from threefold_crm.edge.intake import DeferrableRequest, Deferred, DeferredRequests
@@ -92,7 +92,7 @@ class EdgeRequestContext:
         audit: AuditBuffer,
         turns: ConnectionLimit,
         deferral: DeferredRequests,
-        session: Session,
+        session: UserSession,
         request: RequestInfo,
     ) -> None:
         self._database = database
@@ -173,7 +173,7 @@ class EdgeRequestContext:
         return reply
 
     def audit_view(self, kind: str, record: UUID) -> None:
-        self._audit.note(AuditEntry("saw", self.actor, kind, record))
+        self._audit.note(AuditEvent("saw", self.actor, kind, record))
 
     def audit_action(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
-        self._audit.note(AuditEntry(what, self.actor, kind, record, self._request.address, detail))
+        self._audit.note(AuditEvent(what, self.actor, kind, record, self._request.address, detail))

@@ -15,7 +15,7 @@ from uuid import UUID
 from pydantic import BaseModel, ConfigDict, Field
 from starlette.responses import Response
 
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.authentication import UserSession
 from threefold_crm.request_context import Row
 
 Line = Annotated[str, Field(min_length=1, max_length=200, pattern=r"^[^\x00-\x1f\x7f]*$")]
@@ -98,7 +98,7 @@ def person_json(row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["full_name"], **pick(row, "email", "role", "contact_id")}
 
 
-def session_info(session: Session) -> dict[str, Any]:
+def session_info(session: UserSession) -> dict[str, Any]:
     """The signed-in user, the device and the session."""
     actor = session.actor
     return {

@@ -19,7 +19,7 @@ import psycopg
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold_crm.edge.authentication import STILL_VALID, Session
+from threefold_crm.edge.authentication import STILL_VALID, UserSession
 from threefold_crm.edge.errors import TooMany
 from threefold_crm.sql.database import Database
 
@@ -30,7 +30,7 @@ MAX_PER_USER: Final = 100  # per user; an open page has one event stream
 class RunningRequest:
     """One running read request and its task. ``cut``: it was ended. ``out``: because its session is no longer valid."""
 
-    def __init__(self, session: Session, task: asyncio.Task[Any]) -> None:
+    def __init__(self, session: UserSession, task: asyncio.Task[Any]) -> None:
         self.session = session
         self.cut = False
         self.out = False
@@ -52,7 +52,7 @@ class RunningRequests:
     def __len__(self) -> int:
         return len(self._running)
 
-    def add(self, session: Session, task: asyncio.Task[Any]) -> RunningRequest:
+    def add(self, session: UserSession, task: asyncio.Task[Any]) -> RunningRequest:
         """Register a running request. Raises TooMany: each one uses a connection and memory."""
         if self._per_user[session.actor.user] >= MAX_PER_USER:
             raise TooMany("too many concurrent requests", 1, hint="wait for the responses to earlier ones")

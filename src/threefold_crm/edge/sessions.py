@@ -28,16 +28,16 @@ class Lifetimes:
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class NewSession:
     id: UUID
     token: str
     expires_at: datetime
 
 
-async def begin(tx: Tx, user: UUID, device: UUID, *, how: str, bearer: bool, lifetimes: Lifetimes) -> Opened:
+async def begin(tx: Tx, user: UUID, device: UUID, *, how: str, bearer: bool, lifetimes: Lifetimes) -> NewSession:
     """Open a session. ``how``: enrolment, passkey or password. ``bearer``: an API client, not a browser."""
     token = secrets.token_urlsafe(32)
-    opened = Opened(tx.new_id(), token, tx.now + lifetimes.whole)
+    opened = NewSession(tx.new_id(), token, tx.now + lifetimes.whole)
     await tx.connection.execute(
         """INSERT INTO edge.sessions (id, token_hash, user_id, device_id, how, bearer, idle_until, expires_at)
            VALUES (%s, %s, %s, %s, %s, %s, now() + %s, %s)""",

@@ -14,12 +14,12 @@ from starlette.responses import Response
 
 from threefold.kernel.errors import Unavailable
 from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, sessions
-from threefold_crm.edge.audit import AuditEntry, add
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.audit import AuditEvent, add
+from threefold_crm.edge.authentication import UserSession
 from threefold_crm.edge.components import Edge
 from threefold_crm.edge.errors import BadCredentials, TooMany
 from threefold_crm.model.errors import Invalid
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.request_context import Connection, Row
 
 router = APIRouter()
@@ -102,9 +102,11 @@ async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) 
         opened = await sessions.begin(tx, user, device, how="enrolment", bearer=sent.bearer, lifetimes=edge.lifetimes)
         actor = _actor(row, user, device)
         way = "passkey" if made else "password" if digest else "none"
-        note = AuditEntry("enrolled", actor, "devices", device, edge.caller(request), {"name": name, "with": way})
+        note = AuditEvent("enrolled", actor, "devices", device, edge.caller(request), {"name": name, "with": way})
         await add(tx.connection, note)
-    return _signed_in(edge, Session(opened.id, actor, row["email"], name, sent.bearer, opened.expires_at), opened, 201)
+    return _signed_in(
+        edge, UserSession(opened.id, actor, row["email"], name, sent.bearer, opened.expires_at), opened, 201
+    )
 
 
 @router.post("/signin/options")
@@ -139,11 +141,11 @@ async def signin(request: Request, sent: request_models.Signin, edge: AnEdge) ->
         else:
             raise Invalid("a passkey or a password is required", {"assertion": "or e-mail address and password"})
     except (BadCredentials, TooMany) as error:
-        tried = Actor(Role.CUSTOMER, owner, device["id"])  # the role is not noted
+        tried = Actor(UserRole.CUSTOMER, owner, device["id"])  # the role is not noted
         detail = {"why": error.message}
-        edge.audit.note(AuditEntry("signin-failed", tried, "users", owner, edge.caller(request), detail))
+        edge.audit.note(AuditEvent("signin-failed", tried, "users", owner, edge.caller(request), detail))
         raise
-    async with edge.database.write(Actor(Role.CUSTOMER, owner, device["id"])) as tx:
+    async with edge.database.write(Actor(UserRole.CUSTOMER, owner, device["id"])) as tx:
         again = await devices.of_key(tx.connection, proof.thumbprint)  # it may have been revoked since the first check
         cursor = await tx.connection.execute("SELECT * FROM crm.users WHERE id = %s", (again["user_id"],))
         row = await cursor.fetchone()
@@ -151,12 +153,12 @@ async def signin(request: Request, sent: request_models.Signin, edge: AnEdge) ->
             raise BadCredentials("the user no longer exists")
         opened = await sessions.begin(tx, owner, again["id"], how=how, bearer=sent.bearer, lifetimes=edge.lifetimes)
         actor = _actor(row, owner, again["id"])
-        await add(tx.connection, AuditEntry("signin", actor, "users", owner, edge.caller(request), {"with": how}))
-    session = Session(opened.id, actor, row["email"], again["name"], sent.bearer, opened.expires_at)
+        await add(tx.connection, AuditEvent("signin", actor, "users", owner, edge.caller(request), {"with": how}))
+    session = UserSession(opened.id, actor, row["email"], again["name"], sent.bearer, opened.expires_at)
     return _signed_in(edge, session, opened, 200)
 
 
-def _signed_in(edge: Edge, session: Session, opened: sessions.Opened, status: int) -> Response:
+def _signed_in(edge: Edge, session: UserSession, opened: sessions.NewSession, status: int) -> Response:
     """The response with the session's token: for a browser in an HttpOnly cookie, for an API client in the body."""
     if session.bearer:
         return request_models.json_response({**request_models.session_info(session), "token": opened.token}, status)
@@ -166,7 +168,7 @@ def _signed_in(edge: Edge, session: Session, opened: sessions.Opened, status: in
 
 
 def _actor(row: Row, user: UUID, device: UUID | None) -> Actor:
-    return Actor(Role(row["role"]), user, device, row["contact_id"], row["full_name"])
+    return Actor(UserRole(row["role"]), user, device, row["contact_id"], row["full_name"])
 
 
 async def _methods(connection: Connection, user: UUID) -> list[str]:

@@ -25,13 +25,13 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import other_records
-from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
+from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.mail_in import forwards, mime, parser, stored
 from threefold_crm.mail_out import refusals
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.request_context import Change, Row, Tx
+from threefold_crm.request_context import RecordChange, Row, Tx
 from threefold_crm.sql.database import Database
 
 NAME: Final = "Erased person"
@@ -111,8 +111,8 @@ async def erase(tx: Tx, contact_id: UUID, reason: str, ledger: ErasureLedger, ho
     erased, remaining = await _erase(tx, contact_id, hooks)
     row = await _record_erasure(tx, erased, reason[:200], remaining)
     at = tx.now.isoformat()
-    merged_contacts = [Entry(contact, at) for contact in erased.contacts[1:]]
-    await ledger.record(tx.connection, [Entry(contact_id, at, frozenset(erased.messages)), *merged_contacts])
+    merged_contacts = [ErasureEntry(contact, at) for contact in erased.contacts[1:]]
+    await ledger.record(tx.connection, [ErasureEntry(contact_id, at, frozenset(erased.messages)), *merged_contacts])
     return row
 
 
@@ -166,7 +166,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     erased = ErasureResult(tuple(persons), tuple(users), tuple(everything), tuple(words), messages, tuple(naming))
     for hook in hooks:
         await hook(tx, erased)
-    tx.changed.update(Change("contacts", person) for person in persons)
+    tx.changed.update(RecordChange("contacts", person) for person in persons)
     return erased, await other_records.remaining(tx, search)
 
 

@@ -26,7 +26,7 @@ from threefold_crm.request_context import Connection
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class ErasureEntry:
     """The erasure of one contact, with its time and the fingerprints of the erased e-mails."""
 
     contact: UUID
@@ -40,7 +40,7 @@ class Entry:
         return "".join(json.dumps(line) + "\n" for line in lines).encode()
 
 
-def entries_in(text: bytes, source: str) -> list[Entry]:
+def entries_in(text: bytes, source: str) -> list[ErasureEntry]:
     """Parse the lines of a ledger that were read from ``source``.
 
     An incomplete last line is ignored, because its erasure was never committed. Any other invalid line raises Damaged:
@@ -63,7 +63,7 @@ def entries_in(text: bytes, source: str) -> list[Entry]:
                 hint=f"restore {source} from a backup; every contact in it must stay erased",
             ) from None
         found.setdefault(erasure, set()).add(message)
-    return [Entry(contact, at, frozenset(messages - {b""})) for (contact, at), messages in found.items()]
+    return [ErasureEntry(contact, at, frozenset(messages - {b""})) for (contact, at), messages in found.items()]
 
 
 class ErasureLedger:
@@ -77,17 +77,17 @@ class ErasureLedger:
     def __init__(self, path: Path, *, lacks_keys: bool = False) -> None:
         self.path = path
         self.lacks_keys = lacks_keys  # the settings have stores, but this process cannot read them
-        self.fetched: list[Entry] = []  # entries of the stores that the file may lack
+        self.fetched: list[ErasureEntry] = []  # entries of the stores that the file may lack
         self.replaying = asyncio.Lock()  # two tasks must not repeat the same erasure
 
-    async def record(self, connection: Connection, entries: Sequence[Entry]) -> None:  # noqa: ARG002
+    async def record(self, connection: Connection, entries: Sequence[ErasureEntry]) -> None:  # noqa: ARG002
         """Make an erasure durable before ``connection`` commits it. Raises Unavailable."""
         await self.append(entries)
 
     async def fetch(self) -> None:
         """Read the entries that only the stores have. Raises a ThreefoldError if there may be more."""
 
-    async def publish(self, connection: Connection, unlisted: Sequence[Entry]) -> bool:  # noqa: ARG002
+    async def publish(self, connection: Connection, unlisted: Sequence[ErasureEntry]) -> bool:  # noqa: ARG002
         """Give the stores the entries that they lack, and the ``unlisted`` ones that only the database has.
 
         Returns False if that has to wait until the database of ``connection`` is production.
@@ -103,7 +103,7 @@ class ErasureLedger:
         except Unavailable as error:
             log_event("cannot copy the stored erasures", level="warning", file=str(self.path), reason=error.message)
 
-    async def append(self, entries: Sequence[Entry]) -> None:
+    async def append(self, entries: Sequence[ErasureEntry]) -> None:
         """Append the entries to the file. Returns after fsync."""
         try:
             await asyncio.to_thread(self._append, b"".join(entry.encode() for entry in entries))
@@ -121,11 +121,11 @@ class ErasureLedger:
         """The fingerprints of all erased e-mails. Raises Damaged."""
         return {message for entry in self.entries() for message in entry.messages}
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[ErasureEntry]:
         """The entries of the file and the fetched ones, without duplicates. Raises Damaged."""
         return list(dict.fromkeys([*self._in_file(), *self.fetched]))
 
-    def _in_file(self) -> list[Entry]:
+    def _in_file(self) -> list[ErasureEntry]:
         try:
             return entries_in(self.path.read_bytes(), str(self.path))
         except FileNotFoundError:

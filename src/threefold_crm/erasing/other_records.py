@@ -103,7 +103,7 @@ def _letter(letter: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Search:
+class ErasureSearch:
     """Says what an erasure looks for in the records that are not the person's own.
 
     ``related`` holds the ids of the person's accounts and deals, and of their records. All ``terms`` are searched for,
@@ -115,7 +115,7 @@ class Search:
     certain: tuple[str, ...]
 
 
-async def prepare(tx: Tx, persons: Sequence[UUID], terms: Collection[str]) -> Search:
+async def prepare(tx: Tx, persons: Sequence[UUID], terms: Collection[str]) -> ErasureSearch:
     """Call it before the person's history is erased. A former value can come from a wrong merge, and is only listed."""
     related = [row["id"] for row in await _rows(tx, _RELATED, persons=persons)]
     former = [row["term"] for row in await _rows(tx, _FORMER, persons=persons)]
@@ -125,10 +125,10 @@ async def prepare(tx: Tx, persons: Sequence[UUID], terms: Collection[str]) -> Se
         if not is_one_word(term)
         and not await _rows(tx, _SHARED, persons=persons, related=related, pattern=exactly(term))
     ]
-    return Search(related, frozenset([*terms, *former]), tuple(certain))
+    return ErasureSearch(related, frozenset([*terms, *former]), tuple(certain))
 
 
-async def replace(tx: Tx, search: Search) -> list[UUID]:
+async def replace(tx: Tx, search: ErasureSearch) -> list[UUID]:
     """Returns the changed rows, also those with a term only in their history. The caller erases that history."""
     if not search.certain:
         return []
@@ -145,7 +145,7 @@ async def replace(tx: Tx, search: Search) -> list[UUID]:
     return changed
 
 
-async def remaining(tx: Tx, search: Search) -> list[Row]:
+async def remaining(tx: Tx, search: ErasureSearch) -> list[Row]:
     """The places that still have a term; in related records, a part of the name is enough.
 
     Each has ``place`` (the table), ``kind`` and ``id``. One without ``complete`` stands for a table with more matches

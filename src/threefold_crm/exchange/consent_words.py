@@ -83,7 +83,7 @@ _NEGATED_CHANNEL: Final = re.compile(
 
 
 @dataclass(frozen=True, slots=True)
-class Phrase:
+class ConsentPhrase:
     """What a name or a value says.
 
     ``refuses``: a yes to it is a refusal ("Opt out"); otherwise a yes is a consent ("Newsletter").
@@ -102,7 +102,7 @@ class Phrase:
 
 
 @lru_cache(maxsize=4096)
-def phrase_of(text: str) -> Phrase | None:
+def phrase_of(text: str) -> ConsentPhrase | None:
     """Read a column's name or one value. Returns None if it says nothing about contacting a person."""
     text = re.sub(
         r"(?i)\b(?:yes|oui|sim?|ja|tak) ?/ ?n\w+|\b[01]/[01]\b|__c$| \{\w+\}$", "", text
@@ -133,7 +133,7 @@ def phrase_of(text: str) -> Phrase | None:
     is_vague = (
         barred or may_be_absence or has_two_channels or re.fullmatch(r"do ?not ?(?:allow ?)?(?:bulk ?)?mails?", words)
     )
-    return Phrase(bool(refusals or is_negated), opt_out, has_stem, is_plain, bool(is_vague), is_order)
+    return ConsentPhrase(bool(refusals or is_negated), opt_out, has_stem, is_plain, bool(is_vague), is_order)
 
 
 def _without_record_type(prefix: re.Match[str]) -> str:
@@ -169,7 +169,7 @@ def may_refuse(text: str) -> bool:
     return any(stem in text for stem in _REFUSAL_STEMS) or _NEGATED_CHANNEL.search(text) is not None
 
 
-def refusal_in(entry: str) -> Phrase | None:
+def refusal_in(entry: str) -> ConsentPhrase | None:
     """Return the phrase of a value that is a refusal by itself, such as "do not call" or "opted out of SMS"."""
     phrase = phrase_of(entry) if may_refuse(entry) else None
     if phrase is None or not phrase.refuses:

@@ -23,7 +23,7 @@ from itertools import chain, islice
 from typing import IO, Final
 
 from threefold_crm.exchange import column_names, import_cells, table_layout
-from threefold_crm.exchange.table_layout import Record
+from threefold_crm.exchange.table_layout import TableRow
 from threefold_crm.model.errors import Invalid
 
 _LATIN_PAGES: Final = ("cp1252", "cp1250", "cp1254", "cp1257", "mac-roman", "cp850")  # the most common one first
@@ -178,7 +178,7 @@ def _other_script(phrases: list[bytes]) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Sheet:
+class CsvSheet:
     """How to read a file. ``header_row``: the number of the row with the column names; 0 if there is none."""
 
     encoding: str
@@ -187,7 +187,7 @@ class Sheet:
     header_row: int
 
 
-def open_sheet(file: IO[bytes], encoding: str, delimiter: str = "") -> Sheet:
+def open_sheet(file: IO[bytes], encoding: str, delimiter: str = "") -> CsvSheet:
     """Find the delimiter and the header. Raises Invalid for a file that is no CSV table."""
     if delimiter and delimiter not in DELIMITERS:
         raise Invalid("invalid delimiter", {"delimiter": "must be one of , ; | or a tab"})
@@ -202,7 +202,7 @@ def open_sheet(file: IO[bytes], encoding: str, delimiter: str = "") -> Sheet:
     return sheet
 
 
-def rows(file: IO[bytes], sheet: Sheet) -> Iterator[Record]:
+def rows(file: IO[bytes], sheet: CsvSheet) -> Iterator[TableRow]:
     """All rows except the header. A record has at least one cell for each column. Raises Invalid for too many."""
     width, count = len(sheet.header), 0
     records = _records(lines(file, sheet.encoding), sheet.delimiter)
@@ -228,7 +228,7 @@ def _usual_width(header: Sequence[str], first: Sequence[Sequence[str]]) -> int:
     return max(len(header), sorted(map(len, first))[len(first) // 10])
 
 
-def count_rows(file: IO[bytes], sheet: Sheet) -> int:
+def count_rows(file: IO[bytes], sheet: CsvSheet) -> int:
     """Count the filled rows below the header without parsing them. Raises Invalid for too many, or for invalid bytes.
 
     This takes a fraction of a second. Quotes inside cells and blank lines inside quotes make the number too low.
@@ -278,7 +278,7 @@ class _Borrowed(io.BufferedIOBase):
         return self._file.read(max(size, 2**16))
 
 
-def _tried(file: IO[bytes], encoding: str, delimiter: str) -> tuple[tuple[float, bool, int], Sheet]:
+def _tried(file: IO[bytes], encoding: str, delimiter: str) -> tuple[tuple[float, bool, int], CsvSheet]:
     """The layout with this delimiter, and how well it fits: known column names, and rows as wide as the header."""
     head = list(islice(_records(lines(file, encoding), delimiter), table_layout.HEAD_ROWS))
     header = table_layout.header_of(head)
@@ -288,10 +288,10 @@ def _tried(file: IO[bytes], encoding: str, delimiter: str) -> tuple[tuple[float,
     even = sum(len(row.cells) == len(names) and not row.error for row in below) / len(below) if below else 1
     score = column_names.known_names(names) + (2 * even if len(names) > 1 else 0) - bool(header and header.error)
     rare = delimiter != "," and len(names) > 1  # commas are also common inside cells
-    return (score, rare, len(names)), Sheet(encoding, delimiter, names, header.number if header else 0)
+    return (score, rare, len(names)), CsvSheet(encoding, delimiter, names, header.number if header else 0)
 
 
-def _records(source: Iterable[str], delimiter: str) -> Iterator[Record]:
+def _records(source: Iterable[str], delimiter: str) -> Iterator[TableRow]:
     """Parse the lines. A row with a wrong quote ends at its first line, so that it cannot swallow other rows."""
     rest = _plain_quotes(iter(source), delimiter)
     again: deque[str] = deque()
@@ -309,7 +309,7 @@ def _records(source: Iterable[str], delimiter: str) -> Iterator[Record]:
                 number += 1
                 named = number == 1 and _SEP_LINE.fullmatch(taken[0])
                 taken.clear()
-                yield Record(number, cells, "names the delimiter" if named else "")
+                yield TableRow(number, cells, "names the delimiter" if named else "")
         except csv.Error:
             number += 1
             row, used = _repaired(number, taken, delimiter)
@@ -320,15 +320,15 @@ def _records(source: Iterable[str], delimiter: str) -> Iterator[Record]:
             return
 
 
-def _repaired(number: int, taken: list[str], delimiter: str) -> tuple[Record, int]:
+def _repaired(number: int, taken: list[str], delimiter: str) -> tuple[TableRow, int]:
     """A row that strict parsing refused, and the number of its lines. Spaces after a closing quote are accepted."""
     tidy = [re.sub(rf'" +(?={re.escape(delimiter)}|\r|$)', '"', line) for line in taken]
     try:
         reader = csv.reader(tidy, delimiter=delimiter, strict=True, skipinitialspace=True)
-        return Record(number, next(reader)), reader.line_num
+        return TableRow(number, next(reader)), reader.line_num
     except csv.Error:
         cells = taken[0].rstrip("\r\n").split(delimiter)
-        return Record(number, cells, error='has a quote that is not closed, or text after it; write a quote as ""'), 1
+        return TableRow(number, cells, error='has a quote that is not closed, or text after it; write a quote as ""'), 1
 
 
 def _plain_quotes(source: Iterator[str], delimiter: str) -> Iterator[str]:

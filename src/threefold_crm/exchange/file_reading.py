@@ -21,7 +21,7 @@ from typing import IO, Any, Final
 from urllib.parse import parse_qsl
 
 from threefold_crm.exchange import column_names, csv_reading, file_kinds, table_layout, ticket_columns, ticket_reading
-from threefold_crm.exchange.csv_reading import Sheet
+from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.model.errors import Invalid
 
 SAMPLE_ROWS: Final = 200
@@ -80,7 +80,7 @@ class OpenedFile:
     """A file as CSV. ``source``: the program or format that it comes from, if known. ``rows``: an estimate."""
 
     file: IO[bytes]
-    sheet: Sheet
+    sheet: CsvSheet
     source: str
     rows: int
     sample: list[list[str]]
@@ -122,7 +122,7 @@ def open_file(file: IO[bytes], encoding: str = "", delimiter: str = "") -> Opene
     return OpenedFile(file, sheet, source, rows, first, notes)
 
 
-def sample(file: IO[bytes], sheet: Sheet) -> list[list[str]]:
+def sample(file: IO[bytes], sheet: CsvSheet) -> list[list[str]]:
     """The cells of the first records, shortened."""
     first = islice(csv_reading.rows(file, sheet), SAMPLE_ROWS)
     return [[cell[:_SAMPLE_CELL] for cell in row.cells] for row in first if not row.passed and not row.error]

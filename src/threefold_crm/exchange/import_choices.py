@@ -25,10 +25,10 @@ from threefold_crm.exchange import (
     value_questions,
 )
 from threefold_crm.exchange.column_mapping import CHOSEN, Column
-from threefold_crm.exchange.csv_reading import Sheet
+from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.exchange.import_kinds import TICKETS
 from threefold_crm.exchange.value_counts import Counts
-from threefold_crm.exchange.value_questions import Survey
+from threefold_crm.exchange.value_questions import ValueSurvey
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -43,7 +43,7 @@ _REMEMBER: Final = """
 """
 
 
-async def survey_of(connection: Connection, row: Row) -> Survey:
+async def survey_of(connection: Connection, row: Row) -> ValueSurvey:
     """Return the survey of an import, without remembered answers. Its counts are empty until `counted` has run."""
     cursor = await connection.execute("SELECT value_counts, answers FROM crm.imports WHERE id = %s", [row["id"]])
     stored = (await cursor.fetchall())[0]
@@ -52,10 +52,12 @@ async def survey_of(connection: Connection, row: Row) -> Survey:
     ]
     columns = [Column(**each) for each in row["columns"]]
     confirms_all = row["options"].get("confirm") == "all"
-    return Survey(row["kind"], row["header"], columns, counts, row["source"], confirms_all, stored["answers"] or {})
+    return ValueSurvey(
+        row["kind"], row["header"], columns, counts, row["source"], confirms_all, stored["answers"] or {}
+    )
 
 
-async def counted(connection: Connection, import_id: UUID, sheet: Sheet, survey: Survey) -> Survey:
+async def counted(connection: Connection, import_id: UUID, sheet: CsvSheet, survey: ValueSurvey) -> ValueSurvey:
     """Count the values of the whole file, unless an earlier check has."""
     if survey.kind not in KINDS or any(survey.counts):
         return survey
@@ -64,18 +66,18 @@ async def counted(connection: Connection, import_id: UUID, sheet: Sheet, survey:
         return replace(survey, counts=await asyncio.to_thread(_count, file, sheet, survey.kind))
 
 
-def _count(file: IO[bytes], sheet: Sheet, kind: str) -> list[Counts]:
+def _count(file: IO[bytes], sheet: CsvSheet, kind: str) -> list[Counts]:
     rows = (row.cells for row in csv_reading.rows(file, sheet) if not row.passed and not row.error)
     return value_counts.count(sheet.header, rows, _MAX_STAGES if kind == "deals" else value_counts.MAX_VALUES)
 
 
-async def with_remembered(connection: Connection, survey: Survey) -> Survey:
+async def with_remembered(connection: Connection, survey: ValueSurvey) -> ValueSurvey:
     keys = await asyncio.to_thread(value_questions.memory_keys, survey)
     cursor = await connection.execute("SELECT key, meaning FROM crm.import_meanings WHERE key = ANY(%s)", [keys])
     return replace(survey, remembered={bytes(row["key"]): row["meaning"] for row in await cursor.fetchall()})
 
 
-async def remember_answers(tx: Tx, import_id: UUID, survey: Survey) -> None:
+async def remember_answers(tx: Tx, import_id: UUID, survey: ValueSurvey) -> None:
     if found := await asyncio.to_thread(value_questions.to_remember, survey):
         await tx.connection.execute(_REMEMBER, [import_id, list(found), list(found.values())])
 
@@ -85,7 +87,7 @@ async def forget_answers(tx: Tx, import_id: UUID) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Choices:
+class ImportChoices:
     """Changes to how a file is read. What is omitted stays as it is.
 
     ``columns``: the field of each column; None keeps a column as it is. ``mapping``: the fields by column name.
@@ -109,10 +111,10 @@ class Configured:
 
     row: Row
     changes: dict[str, Any]
-    survey: Survey
+    survey: ValueSurvey
 
 
-async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Configured:
+async def apply(tx: Tx, row: Row, choices: ImportChoices, *, reads_file: bool) -> Configured:
     """Apply choices to a locked import. ``reads_file``: also count the file's values, which can take long.
 
     This does not write the import's row: a lock on it would keep the progress of a long check from being stored.
@@ -143,7 +145,7 @@ async def apply(tx: Tx, row: Row, choices: Choices, *, reads_file: bool) -> Conf
     return Configured({**row, **changes}, changes, survey)
 
 
-async def _chosen_settings(tx: Tx, row: Row, choices: Choices) -> dict[str, Any]:
+async def _chosen_settings(tx: Tx, row: Row, choices: ImportChoices) -> dict[str, Any]:
     kind = RECORD_TYPES[choices.kind or row["kind"]]
     if kind.name == row["kind"]:
         columns = _chosen_columns(row, choices)
@@ -158,7 +160,7 @@ async def _chosen_settings(tx: Tx, row: Row, choices: Choices) -> dict[str, Any]
     return {"kind": kind.name, "duplicates": duplicates, "options": options, **stored_columns(row["header"], columns)}
 
 
-def _chosen_columns(row: Row, choices: Choices) -> list[Column]:
+def _chosen_columns(row: Row, choices: ImportChoices) -> list[Column]:
     old = [Column(**each) for each in row["columns"]]
     chosen = choices.columns
     if chosen is None and choices.mapping is not None:
@@ -184,8 +186,8 @@ async def sample(connection: Connection, row: Row) -> list[list[str]]:
     return await asyncio.to_thread(file_reading.sample, io.BytesIO(start), sheet_of(row))
 
 
-def sheet_of(row: Row) -> Sheet:
-    return Sheet(row["encoding"], row["delimiter"], tuple(row["header"]), row["header_row"])
+def sheet_of(row: Row) -> CsvSheet:
+    return CsvSheet(row["encoding"], row["delimiter"], tuple(row["header"]), row["header_row"])
 
 
 def fields_of(row: Row) -> list[str]:

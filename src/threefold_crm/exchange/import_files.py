@@ -22,7 +22,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold_crm.exchange import column_names, csv_reading, import_cells
-from threefold_crm.exchange.csv_reading import Sheet
+from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
@@ -100,7 +100,7 @@ async def delete_rows(tx: Tx, import_id: UUID) -> None:
 
 
 async def store_rows(
-    tx: Tx, import_id: UUID, name: str, upload: tuple[IO[bytes], Sheet], reasons: AsyncIterator[list[RowError]]
+    tx: Tx, import_id: UUID, name: str, upload: tuple[IO[bytes], CsvSheet], reasons: AsyncIterator[list[RowError]]
 ) -> None:
     """Store the rows of the upload that have a reason, as a file that can be corrected and imported."""
     with tempfile.TemporaryFile("w+", encoding="utf-8") as listed, tempfile.TemporaryFile() as out:
@@ -116,7 +116,7 @@ def _sentence(reason: RowError) -> str:
     return (f"{reason.column}: " if reason.column else "") + reason.what + (f" ({reason.hint})" if reason.hint else "")
 
 
-def _write_rows(upload: IO[bytes], sheet: Sheet, reasons: Iterator[tuple[int, str]], out: IO[bytes]) -> None:
+def _write_rows(upload: IO[bytes], sheet: CsvSheet, reasons: Iterator[tuple[int, str]], out: IO[bytes]) -> None:
     text = io.TextIOWrapper(out, "utf-8-sig", errors="replace", newline="")
     # All cells are quoted, so that a spreadsheet that expects another delimiter cannot split a formula off a cell.
     writer = csv.writer(text, delimiter=sheet.delimiter, quoting=csv.QUOTE_ALL)

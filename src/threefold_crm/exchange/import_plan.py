@@ -20,9 +20,9 @@ from typing import IO, Any, Final
 
 from threefold.kernel.output.words import plural
 from threefold_crm.exchange import csv_reading, import_rules, import_values, table_layout
-from threefold_crm.exchange.csv_reading import Sheet
+from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.exchange.import_rules import RowError
-from threefold_crm.exchange.import_values import Reading, RowReader
+from threefold_crm.exchange.import_values import RowConverter, RowFormat
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Row, Tx
 
@@ -128,14 +128,14 @@ def lookup(kind: str) -> str:
 class ImportPlan:
     """The rows of one file. ``passed``: the first rows that are no records, each with the reason."""
 
-    def __init__(self, tx: Tx, reading: Reading) -> None:
+    def __init__(self, tx: Tx, reading: RowFormat) -> None:
         self.tx = tx
         self.reading = reading
         self.kind = reading.kind.name
         self.passed: list[tuple[int, str]] = []
         self.last_row = 0
         self.has_accounts = self.kind in ("contacts", "deals")
-        self._reader = RowReader(reading, {})
+        self._reader = RowConverter(reading, {})
 
     async def run(self, statement: str) -> list[Row]:
         cursor = await self.tx.connection.execute(statement.encode())
@@ -145,11 +145,13 @@ class ImportPlan:
         """SQL: the id of a new record, from a row number. Each call gives other ids."""
         return f"crm.row_id({int(self.tx.now.timestamp() * 1000)}, {row}, '{self.tx.new_id().hex[-12:]}')"
 
-    async def copy(self, file: IO[bytes], sheet: Sheet, progress: Progress) -> None:
+    async def copy(self, file: IO[bytes], sheet: CsvSheet, progress: Progress) -> None:
         """Convert the rows and copy them to ``staged``. Parsing runs in a thread, to keep the event loop free."""
         if import_values.needs_survey(self.reading):
             cells = (row.cells for row in csv_reading.rows(file, sheet) if not row.passed and not row.error)
-            self._reader = RowReader(self.reading, await asyncio.to_thread(import_values.survey, self.reading, cells))
+            self._reader = RowConverter(
+                self.reading, await asyncio.to_thread(import_values.survey, self.reading, cells)
+            )
         await self.run("DROP TABLE IF EXISTS pg_temp.staged, pg_temp.named, pg_temp.planned")
         await self.run(f"CREATE TEMP TABLE staged (row integer, faults text, {_STAGED[self.kind]}) ON COMMIT DROP")
         staged, done = self._staged_rows(file, sheet), 0
@@ -160,7 +162,7 @@ class ImportPlan:
                 progress("checking", done)
         await self.run("ANALYZE staged")
 
-    def _staged_rows(self, file: IO[bytes], sheet: Sheet) -> Iterator[tuple[Any, ...]]:
+    def _staged_rows(self, file: IO[bytes], sheet: CsvSheet) -> Iterator[tuple[Any, ...]]:
         names = [column.split()[0] for column in _STAGED[self.kind].split(",")]
         for number, cells, passed, error in csv_reading.rows(file, sheet):
             if passed:

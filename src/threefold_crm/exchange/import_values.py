@@ -54,7 +54,7 @@ HINTS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class RowFormat:
     """How to read the rows of a file.
 
     ``staff``: the ids of employees by their id, email address and name. ``meanings``: by the position of a column, the
@@ -71,11 +71,11 @@ class Reading:
     meanings: Mapping[int, Mapping[str, str]] = field(default_factory=dict)
 
 
-def needs_survey(reading: Reading) -> bool:
+def needs_survey(reading: RowFormat) -> bool:
     return any(target in _WRITTEN_BY_COLUMN for target in reading.columns)
 
 
-def survey(reading: Reading, rows: Iterable[Sequence[str]]) -> dict[str, str]:
+def survey(reading: RowFormat, rows: Iterable[Sequence[str]]) -> dict[str, str]:
     """What the whole file shows: each column's decimal mark or order of dates."""
     shown: dict[str, set[str]] = {target: set() for target in _WRITTEN_BY_COLUMN}
     columns = [(at, target) for at, target in enumerate(reading.columns) if target in shown]
@@ -92,10 +92,10 @@ def _shown_by(cell: str, is_date: bool) -> str:
     return written_dates.day_order(texts) if is_date else written_numbers.decimal_mark(texts)
 
 
-class RowReader:
+class RowConverter:
     """Converts rows. ``notes`` counts the rows for each remark. ``shown``: the result of `survey`."""
 
-    def __init__(self, reading: Reading, shown: Mapping[str, str]) -> None:
+    def __init__(self, reading: RowFormat, shown: Mapping[str, str]) -> None:
         self.notes: Counter[str] = Counter()
         self.has_guessed_currency = False
         self._reading = reading
@@ -407,7 +407,7 @@ class RowReader:
         return possible[0]
 
 
-def required(reading: Reading) -> list[str]:
+def required(reading: RowFormat) -> list[str]:
     """The fields that a row needs to create a record."""
     names = [each.name for each in reading.kind.fields if each.required and each.type is not FieldType.ID]
     return [name for name in names if name != "price_cents" or reading.source in ("", "Threefold")]

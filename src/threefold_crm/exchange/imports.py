@@ -34,19 +34,19 @@ from threefold_crm.exchange import (
 )
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.file_reading import OpenedFile
-from threefold_crm.exchange.import_choices import Choices, Configured, fields_of, sheet_of
+from threefold_crm.exchange.import_choices import Configured, ImportChoices, fields_of, sheet_of
 from threefold_crm.exchange.import_kinds import TICKETS, OpenValues
 from threefold_crm.exchange.import_load import ImportLoader
 from threefold_crm.exchange.import_plan import LISTED, ImportPlan, Progress
 from threefold_crm.exchange.import_rules import RowError
-from threefold_crm.exchange.import_values import Reading
+from threefold_crm.exchange.import_values import RowFormat
 from threefold_crm.exchange.ticket_plan import TicketLoader, TicketPlan
 from threefold_crm.exchange.value_counts import key_of
 from threefold_crm.model import permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql.database import Database
 
 _running: set[asyncio.Task[Row]] = set()  # the event loop holds only weak references to tasks
@@ -153,15 +153,17 @@ async def finished_records(connection: Connection, import_id: UUID) -> list[Row]
     return (await cursor.fetchall())[0]["finished_records"] or []
 
 
-async def _configured(tx: Tx, import_id: UUID, choices: Choices | None) -> Configured:
+async def _configured(tx: Tx, import_id: UUID, choices: ImportChoices | None) -> Configured:
     """Lock an unfinished import, apply the choices, and count the values of its file."""
     row = await _lock(tx, import_id)
     tx.bulky = True
     await tx.connection.execute(_NO_TIMEOUT)
-    return await import_choices.apply(tx, row, choices or Choices(), reads_file=True)
+    return await import_choices.apply(tx, row, choices or ImportChoices(), reads_file=True)
 
 
-async def dry_run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress: Progress = _no_progress) -> Row:
+async def dry_run(
+    tx: Tx, import_id: UUID, choices: ImportChoices | None = None, progress: Progress = _no_progress
+) -> Row:
     """Check the file without writing records. Stores the choices, the counts and the faults."""
     configured = await _configured(tx, import_id, choices)
     if faults := [asdict(each) for each in import_kinds.open_faults(configured.row)]:
@@ -172,7 +174,7 @@ async def dry_run(tx: Tx, import_id: UUID, choices: Choices | None = None, progr
     return await _update(tx, import_id, {**configured.changes, **result, "done": 0, "phase": ""})
 
 
-async def run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress: Progress = _no_progress) -> Row:
+async def run(tx: Tx, import_id: UUID, choices: ImportChoices | None = None, progress: Progress = _no_progress) -> Row:
     """Import the rows. If bad rows are not to be skipped and there is one, the status is 'refused' instead."""
     configured = await _configured(tx, import_id, choices)
     import_kinds.refuse_open_points(configured.row)
@@ -217,7 +219,7 @@ async def _process(tx: Tx, row: Row, progress: Progress, *, write: bool) -> dict
     }
 
 
-async def _reading(connection: Connection, row: Row) -> Reading:
+async def _reading(connection: Connection, row: Row) -> RowFormat:
     fields = fields_of(row)
     staff = await _staff(connection) if {"owner", "author"} & set(fields) else {}
     meanings = {
@@ -225,7 +227,7 @@ async def _reading(connection: Connection, row: Row) -> Reading:
         for column in row["value_columns"]
     }
     kind = RECORD_TYPES[row["kind"]]
-    return Reading(kind, row["header"], fields, row["duplicates"], row["source"], row["options"], staff, meanings)
+    return RowFormat(kind, row["header"], fields, row["duplicates"], row["source"], row["options"], staff, meanings)
 
 
 def _column_notes(row: Row) -> list[str]:
@@ -287,13 +289,15 @@ async def cancel(tx: Tx, import_id: UUID) -> Row:
     return await _update(tx, import_id, {"status": "cancelled", "data": None, "finished_at": tx.now})
 
 
-async def announce(tx: Tx, import_id: UUID, action: str, choices: Choices | None = None) -> Row:
+async def announce(tx: Tx, import_id: UUID, action: str, choices: ImportChoices | None = None) -> Row:
     """Store the choices and show the import as busy, before `start` begins the action."""
     if action == "undo":
         check_undoable(await _lock(tx, import_id))
         changes: dict[str, Any] = {"phase": "undoing"}
     else:
-        configured = await import_choices.apply(tx, await _lock(tx, import_id), choices or Choices(), reads_file=False)
+        configured = await import_choices.apply(
+            tx, await _lock(tx, import_id), choices or ImportChoices(), reads_file=False
+        )
         changes = configured.changes | {"status": "running", "phase": "checking"}
     return await _update(tx, import_id, {**changes, "done": 0, "progress_at": tx.now})
 
@@ -410,7 +414,7 @@ async def _update(tx: Tx, import_id: UUID, changes: Mapping[str, Any]) -> Row:
     )
     values = {name: Jsonb(value) if name in _JSON_COLUMNS else value for name, value in changes.items()}
     await tx.connection.execute(statement, {**values, "id": import_id})
-    tx.changed.add(Change("imports", import_id))
+    tx.changed.add(RecordChange("imports", import_id))
     return await get(tx.connection, tx.actor, import_id)
 
 

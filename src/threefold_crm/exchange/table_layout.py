@@ -48,7 +48,7 @@ _RULE: Final = re.compile(r"[-=_*`]{3,}")
 _VALUE: Final = re.compile(r"\S+@\S+\.\w+|\+?[\d ()/.,-]{6,}")
 
 
-class Record(NamedTuple):
+class TableRow(NamedTuple):
     """One row. ``passed``: why it is no record. ``error``: why it cannot be read."""
 
     number: int
@@ -57,7 +57,7 @@ class Record(NamedTuple):
     error: str = ""
 
 
-def header_of(head: Sequence[Record]) -> Record | None:
+def header_of(head: Sequence[TableRow]) -> TableRow | None:
     """The row with the column names among the first rows; None if the table starts with a record."""
     filled = [row for row in head if _filled(row.cells) and not row.passed]
     best, most = None, 0
@@ -77,10 +77,10 @@ def header_of(head: Sequence[Record]) -> Record | None:
     return None if any(_VALUE.fullmatch(cell) for cell in _filled(first.cells)) else first
 
 
-def classified(rows: Iterable[Record], header: Sequence[str], header_row: int) -> Iterator[Record]:
+def classified(rows: Iterable[TableRow], header: Sequence[str], header_row: int) -> Iterator[TableRow]:
     """All rows except the header, in order, with the reason for each row that is no record."""
     names, width = list(header), len(header)
-    held: list[Record] = []  # rows that are a footer if no record follows them
+    held: list[TableRow] = []  # rows that are a footer if no record follows them
     above: deque[list[str]] = deque([[], []], maxlen=2)  # the filled cells of the last records
     group = ""  # a pivot table names a group only in its first row
     for row in rows:
@@ -139,7 +139,7 @@ def _kind_of_total(filled: list[str], above: Sequence[list[str]], group: str, wi
     return SUBTOTAL if (is_sum if names & last else group.strip().lower() in names) else ""
 
 
-def _with_footer(last: list[Record], width: int) -> Iterator[Record]:
+def _with_footer(last: list[TableRow], width: int) -> Iterator[TableRow]:
     """The last rows of the file. Single cells after a gap are a footer if they are short or one of them is known."""
     known = any(row.passed == FOOTER for row in last)
     after_gap = False

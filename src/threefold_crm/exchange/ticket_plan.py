@@ -19,7 +19,7 @@ from typing import IO, Any, Final
 
 from threefold.kernel.output.words import plural
 from threefold_crm.exchange import column_names, csv_reading, import_rules
-from threefold_crm.exchange.csv_reading import Sheet
+from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.exchange.import_load import ImportLoader
 from threefold_crm.exchange.import_plan import (
     LISTED,
@@ -32,7 +32,7 @@ from threefold_crm.exchange.import_plan import (
     same_name,
 )
 from threefold_crm.exchange.import_rules import RowError
-from threefold_crm.exchange.import_values import Reading, Values
+from threefold_crm.exchange.import_values import RowFormat, Values
 from threefold_crm.exchange.ticket_values import NO_CUSTOMER, TicketReader
 from threefold_crm.model import written_dates
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -116,12 +116,12 @@ _UPDATE: Final = f"""
 
 
 class TicketPlan(ImportPlan):
-    def __init__(self, tx: Tx, reading: Reading) -> None:
-        super().__init__(tx, Reading(RECORD_TYPES["contacts"], (), ()))  # companies are found as for contacts
+    def __init__(self, tx: Tx, reading: RowFormat) -> None:
+        super().__init__(tx, RowFormat(RECORD_TYPES["contacts"], (), ()))  # companies are found as for contacts
         self.reading, self.kind = reading, reading.kind.name
         self._tickets = TicketReader(reading, reading.options["dates"])
 
-    async def copy(self, file: IO[bytes], sheet: Sheet, progress: Progress) -> None:
+    async def copy(self, file: IO[bytes], sheet: CsvSheet, progress: Progress) -> None:
         if self.reading.options["dates"] == "detect":
             columns = [at for at, target in enumerate(self.reading.columns) if target.endswith("_at")]
             rows = (row for row in csv_reading.rows(file, sheet) if not row.passed and not row.error)
@@ -137,7 +137,7 @@ class TicketPlan(ImportPlan):
                 progress("checking", self.last_row)
         await self.run("ANALYZE staged")
 
-    def _staged_rows(self, file: IO[bytes], sheet: Sheet) -> Iterator[tuple[Any, ...]]:
+    def _staged_rows(self, file: IO[bytes], sheet: CsvSheet) -> Iterator[tuple[Any, ...]]:
         names = [column.split()[0] for column in _STAGED.split(",")]
         for number, cells, passed, error in csv_reading.rows(file, sheet):
             values: Values = {}

@@ -17,7 +17,7 @@ from threefold.kernel.parsing.time_text import read_clock, resolve_zone
 from threefold_crm.exchange import deal_words, import_cells, import_phones, import_rules, ticket_columns, value_counts
 from threefold_crm.exchange.column_names import folded
 from threefold_crm.exchange.import_rules import RowError
-from threefold_crm.exchange.import_values import Reading, Values
+from threefold_crm.exchange.import_values import RowFormat, Values
 from threefold_crm.mail_in import html_text
 from threefold_crm.model import validation, written_dates, written_numbers, written_values
 from threefold_crm.model.errors import InvalidValue
@@ -46,7 +46,7 @@ _EMAIL: Final = Field("email", FieldType.EMAIL)
 class TicketReader:
     """Converts the rows in the order of the file. ``order``: "dmy" or "mdy", if the file or the user has decided it."""
 
-    def __init__(self, reading: Reading, order: str) -> None:
+    def __init__(self, reading: RowFormat, order: str) -> None:
         self.notes: Counter[str] = Counter()
         self.unread: set[int] = set()  # columns that are left out and have a value
         self.previous = ""  # a row with only a message continues this ticket

@@ -24,7 +24,7 @@ from typing import Final, Literal, NamedTuple
 from threefold_crm.exchange import column_mapping, consent_words, deal_words, import_rules
 from threefold_crm.exchange.column_mapping import CHOSEN, Column
 from threefold_crm.exchange.column_words import UNKNOWN, folded, terms
-from threefold_crm.exchange.consent_words import Phrase
+from threefold_crm.exchange.consent_words import ConsentPhrase
 from threefold_crm.exchange.import_rules import API_ONLY, CONSENT, OPT_OUTS
 from threefold_crm.exchange.value_counts import DATE, EMPTY, NOTHING, OTHER, Counts, key_of
 from threefold_crm.model import opt_outs
@@ -68,7 +68,7 @@ Answers = Mapping[str, Mapping[str, str]]  # the position of a column, as text: 
 Basis = Literal["answer", "remembered", "clear", "suggestion", ""]
 
 
-class Doubt(IntEnum):
+class ConsentDoubt(IntEnum):
     """How likely it is that a column is about consent."""
 
     NONE = 0
@@ -87,24 +87,24 @@ _NO_SUGGESTION: Final = Suggestion("", is_clear=False)
 _CLEARLY_NOTHING: Final = Suggestion(NOTHING, is_clear=True)
 
 
-def doubt_about(name: str, values: Sequence[str], source: str) -> Doubt:
+def doubt_about(name: str, values: Sequence[str], source: str) -> ConsentDoubt:
     """Judge a column that no field takes. ``source``: the program that wrote the file, if it is known."""
     filled = [value for value in values if value != EMPTY]
     if any(map(_refusals, filled)):
-        return Doubt.REAL
+        return ConsentDoubt.REAL
     if not filled:
-        return Doubt.NONE
+        return ConsentDoubt.NONE
     phrase, answers = consent_words.phrase_of(name), list(filter(consent_words.is_answer, filled))
     if phrase and _is_about_consent(phrase, filled, has_answers=bool(answers)):
-        return Doubt.REAL
+        return ConsentDoubt.REAL
     if answers == filled and column_mapping.is_unknown(name):
         is_known = source not in ("", "Threefold") or UNKNOWN not in terms(name) or _HARMLESS.search(folded(name))
-        return Doubt.SLIGHT if is_known or all(map(str.isdigit, filled)) else Doubt.REAL
+        return ConsentDoubt.SLIGHT if is_known or all(map(str.isdigit, filled)) else ConsentDoubt.REAL
     is_status = "status" in terms(name) or terms(name) == {"marketing"}
-    return Doubt.SLIGHT if is_status and not {DATE, OTHER} & set(filled) else Doubt.NONE
+    return ConsentDoubt.SLIGHT if is_status and not {DATE, OTHER} & set(filled) else ConsentDoubt.NONE
 
 
-def _is_about_consent(phrase: Phrase, filled: Sequence[str], *, has_answers: bool) -> bool:
+def _is_about_consent(phrase: ConsentPhrase, filled: Sequence[str], *, has_answers: bool) -> bool:
     """Whether a column whose name has a word for consent, refusal or a channel is about consent."""
     if phrase.has_stem or (phrase.refuses and phrase.is_plain):
         return phrase.refuses or has_answers or OTHER not in filled
@@ -114,7 +114,7 @@ def _is_about_consent(phrase: Phrase, filled: Sequence[str], *, has_answers: boo
     return (has_answers and names_channel) or (phrase.is_plain and any(map(consent_words.is_consent, filled)))
 
 
-def _refusals(value: str) -> list[Phrase]:
+def _refusals(value: str) -> list[ConsentPhrase]:
     return list(filter(None, map(consent_words.refusal_in, consent_words.entries_of(value))))
 
 
@@ -154,7 +154,7 @@ def _agreement(value: str) -> bool | None:
     return True if consent_words.is_consent(value) else consent_words.allowed(value)
 
 
-def _under_name(phrase: Phrase | None, value: str) -> Suggestion:
+def _under_name(phrase: ConsentPhrase | None, value: str) -> Suggestion:
     if refusals := _refusals(value):
         return _of_refusals(refusals, phrase)
     if consent_words.is_denial(value):
@@ -175,7 +175,7 @@ def _under_name(phrase: Phrase | None, value: str) -> Suggestion:
     return _of_agreement(phrase, value) if agrees else _of_disagreement(phrase, value)
 
 
-def _of_refusals(refusals: Sequence[Phrase], of_name: Phrase | None) -> Suggestion:
+def _of_refusals(refusals: Sequence[ConsentPhrase], of_name: ConsentPhrase | None) -> Suggestion:
     """The channel comes from the value ("do not call"), or else from the name ("Newsletter: unsubscribed")."""
     if of_name and not of_name.is_plain:  # such as "SMS status"
         return _NO_SUGGESTION
@@ -185,21 +185,21 @@ def _of_refusals(refusals: Sequence[Phrase], of_name: Phrase | None) -> Suggesti
     return Suggestion(meaning, not is_vague)
 
 
-def _of_agreement(phrase: Phrase, value: str) -> Suggestion:
+def _of_agreement(phrase: ConsentPhrase, value: str) -> Suggestion:
     if phrase.refuses or value == DATE or consent_words.allowed(value):  # the absence of a refusal is no consent
         return _CLEARLY_NOTHING
     consent = "consent_phone" if phrase.opt_out == NO_CALLS else "consent_mail"
     return Suggestion(consent, is_clear=True) if phrase.is_plain else _NO_SUGGESTION
 
 
-def _of_disagreement(phrase: Phrase, value: str) -> Suggestion:
+def _of_disagreement(phrase: ConsentPhrase, value: str) -> Suggestion:
     if phrase.refuses or consent_words.allowed(value) is False:
         return Suggestion(phrase.opt_out or NO_CONTACT, phrase.is_plain and not phrase.is_vague)
     return Suggestion(NO_CALLS if phrase.opt_out == NO_CALLS else NO_ADVERTISING, is_clear=False)
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class DistinctValue:
     """One distinct value of a column, with its count and its meaning.
 
     ``basis`` says where the meaning comes from. Both are empty if there is not even a suggestion.
@@ -212,7 +212,7 @@ class Value:
 
 
 @dataclass(frozen=True, slots=True)
-class ValueColumn:
+class SurveyedColumn:
     """A column with its values. ``is_asked``: it may be about its topic; other columns are only offered."""
 
     at: int
@@ -220,11 +220,11 @@ class ValueColumn:
     topic: str
     is_asked: bool
     needs_answer: bool
-    values: list[Value]
+    values: list[DistinctValue]
 
 
 @dataclass(frozen=True)
-class Survey:
+class ValueSurvey:
     """What is known about the values of a file. ``confirms_all``: the user confirms clear suggestions too."""
 
     kind: str
@@ -251,7 +251,7 @@ class Survey:
         ]
 
 
-def with_consent_marked(survey: Survey) -> list[Column]:
+def with_consent_marked(survey: ValueSurvey) -> list[Column]:
     """Give the field `CONSENT` to each column that no field takes, if it may be about consent or has an answer."""
     columns = list(survey.columns)
     for at, column in enumerate(columns):
@@ -259,7 +259,7 @@ def with_consent_marked(survey: Survey) -> list[Column]:
             continue
         if set(survey.answers.get(str(at), {}).values()) - {NOTHING}:
             columns[at] = Column(CONSENT, CHOSEN)
-        elif _doubt(survey, at) is Doubt.REAL:
+        elif _doubt(survey, at) is ConsentDoubt.REAL:
             columns[at] = Column(CONSENT, _MAY_BE_CONSENT)
         elif column.reason != CHOSEN and any(
             _remembered(survey, at, each) not in ("", NOTHING) for each, _ in survey.counts[at]
@@ -268,18 +268,18 @@ def with_consent_marked(survey: Survey) -> list[Column]:
     return columns
 
 
-def _doubt(survey: Survey, at: int) -> Doubt:
+def _doubt(survey: ValueSurvey, at: int) -> ConsentDoubt:
     column, name = survey.columns[at], survey.header[at]
     values = [value for value, _ in survey.counts[at]]
     is_own = survey.source == "Threefold" and name in (*opt_outs.LABELS, *opt_outs.SOURCE_FIELDS.values())
     if is_own or not any(values) or (not column.field and column.reason == CHOSEN):
-        return Doubt.NONE
-    return Doubt.REAL if column.field else doubt_about(name, values, survey.source)
+        return ConsentDoubt.NONE
+    return ConsentDoubt.REAL if column.field else doubt_about(name, values, survey.source)
 
 
-def value_columns(survey: Survey) -> list[ValueColumn]:
+def value_columns(survey: ValueSurvey) -> list[SurveyedColumn]:
     """Return the columns whose values can be given a meaning, in the order of the file."""
-    found: list[ValueColumn] = []
+    found: list[SurveyedColumn] = []
     offered = 0
     for at, topic in _topics(survey):
         column = _value_column(survey, at, topic)
@@ -292,7 +292,7 @@ def value_columns(survey: Survey) -> list[ValueColumn]:
     return found
 
 
-def _topics(survey: Survey) -> Iterator[tuple[int, str]]:
+def _topics(survey: ValueSurvey) -> Iterator[tuple[int, str]]:
     for at, column in enumerate(survey.columns):
         if survey.kind == "contacts" and column.field in ("", *OPT_OUTS) and not column.question:
             yield at, CONSENT
@@ -304,28 +304,28 @@ def _topics(survey: Survey) -> Iterator[tuple[int, str]]:
                 yield at, deal_words.DEAL_TOPICS[column.field]
 
 
-def _value_column(survey: Survey, at: int, topic: str) -> ValueColumn:
+def _value_column(survey: ValueSurvey, at: int, topic: str) -> SurveyedColumn:
     if topic == CONSENT:
         return _consent_column(survey, at)
     return _deal_column(survey, at, topic) if survey.kind == "deals" else _ticket_column(survey, at, topic)
 
 
-def _consent_column(survey: Survey, at: int) -> ValueColumn:
+def _consent_column(survey: ValueSurvey, at: int) -> SurveyedColumn:
     counts, target, doubt = survey.counts[at], survey.columns[at].field, _doubt(survey, at)
     suggested = [Suggestion(NOTHING, is_clear=True)] * len(counts)
     if target:
         suggested = consent_suggestions(survey.header[at], target, [value for value, _ in counts])
     values = [_resolved(survey, at, counted, each) for counted, each in zip(counts, suggested, strict=True)]
-    is_asked = doubt is Doubt.REAL or (doubt is Doubt.SLIGHT and survey.confirms_all)
+    is_asked = doubt is ConsentDoubt.REAL or (doubt is ConsentDoubt.SLIGHT and survey.confirms_all)
     if survey.confirms_all:
         needs_answer = any(each.basis not in ("answer", "remembered") for each in values if each.value != EMPTY)
     else:  # where the field says what yes and no mean, another value makes only its own row bad
         needs_answer = target == CONSENT and any(each.basis in ("suggestion", "") for each in values)
     label = import_rules.column_label(survey.header, at)
-    return ValueColumn(at, label, CONSENT, is_asked, is_asked and needs_answer, values)
+    return SurveyedColumn(at, label, CONSENT, is_asked, is_asked and needs_answer, values)
 
 
-def _ticket_column(survey: Survey, at: int, topic: str) -> ValueColumn:
+def _ticket_column(survey: ValueSurvey, at: int, topic: str) -> SurveyedColumn:
     is_detail = survey.columns[at].field == "reason" and any(each.field == "status" for each in survey.columns)
     values = []
     for value, many in survey.counts[at]:
@@ -333,10 +333,10 @@ def _ticket_column(survey: Survey, at: int, topic: str) -> ValueColumn:
         if value != EMPTY:
             values.append(_resolved(survey, at, (value, many), Suggestion(meaning, is_clear=bool(meaning))))
     label = import_rules.column_label(survey.header, at)
-    return ValueColumn(at, label, topic, bool(values), not all(each.meaning for each in values), values)
+    return SurveyedColumn(at, label, topic, bool(values), not all(each.meaning for each in values), values)
 
 
-def _deal_column(survey: Survey, at: int, topic: str) -> ValueColumn:
+def _deal_column(survey: ValueSurvey, at: int, topic: str) -> SurveyedColumn:
     values = []
     for value, many in survey.counts[at]:
         if value != EMPTY:
@@ -344,15 +344,15 @@ def _deal_column(survey: Survey, at: int, topic: str) -> ValueColumn:
             suggestion = Suggestion(known or deal_words.likely_deal_meaning(value), is_clear=bool(known))
             values.append(_resolved(survey, at, (value, many), suggestion))
     needs_answer = any(each.basis in ("suggestion", "") for each in values)
-    return ValueColumn(at, import_rules.column_label(survey.header, at), topic, bool(values), needs_answer, values)
+    return SurveyedColumn(at, import_rules.column_label(survey.header, at), topic, bool(values), needs_answer, values)
 
 
-def _resolved(survey: Survey, at: int, counted: tuple[str, int], suggestion: Suggestion) -> Value:
+def _resolved(survey: ValueSurvey, at: int, counted: tuple[str, int], suggestion: Suggestion) -> DistinctValue:
     """Choose the meaning of a value.
 
     An earlier answer never cancels a clear suggestion, and in the API it does not change one.
     """
-    value, answers = Value(*counted, "", ""), survey.answers.get(str(at), {})
+    value, answers = DistinctValue(*counted, "", ""), survey.answers.get(str(at), {})
     is_known_stage = survey.kind == "deals" and suggestion.is_clear  # {"*": "lead"} leaves "Closed Won" won
     is_other = value.value != EMPTY and not is_known_stage
     if answer := answers.get(key_of(value.value)) or (is_other and answers.get(OTHER)):
@@ -365,14 +365,14 @@ def _resolved(survey: Survey, at: int, counted: tuple[str, int], suggestion: Sug
     return replace(value, meaning=suggestion.meaning, basis=basis)
 
 
-def _remembered(survey: Survey, at: int, value: str) -> str:
+def _remembered(survey: ValueSurvey, at: int, value: str) -> str:
     column = survey.columns[at]
     if not survey.remembered or (column.reason == CHOSEN and column.field in ("", *opt_outs.LABELS, *API_ONLY)):
         return ""  # the user's mapping says what the values mean
     return survey.remembered.get(memory_key(survey, at, value), "")
 
 
-def memory_key(survey: Survey, at: int, value: str) -> bytes:
+def memory_key(survey: ValueSurvey, at: int, value: str) -> bytes:
     """Return the key under which the answer for a value is remembered: a digest of the column's name and the value.
 
     A code such as 2 under "Status" means something else in each program, so its key includes all the column names.
@@ -387,12 +387,12 @@ def _digest(*parts: str) -> bytes:
     return hashlib.sha256("\0".join(parts).encode(errors="replace")).digest()
 
 
-def memory_keys(survey: Survey) -> list[bytes]:
+def memory_keys(survey: ValueSurvey) -> list[bytes]:
     """Return the keys of all answers that could apply to the file."""
     return [memory_key(survey, at, value) for at, _ in _topics(survey) for value, _ in survey.counts[at]]
 
 
-def to_remember(survey: Survey) -> dict[bytes, str]:
+def to_remember(survey: ValueSurvey) -> dict[bytes, str]:
     """Return the user's answers by their keys. Leaving out a column that was asked about answers "nothing"."""
     found = {}
     for column in value_columns(replace(survey, remembered={})):
@@ -400,7 +400,7 @@ def to_remember(survey: Survey) -> dict[bytes, str]:
         was_asked = (
             survey.confirms_all
             and survey.columns[column.at] == Column("", CHOSEN)
-            and doubt_about(survey.header[column.at], values, survey.source) is not Doubt.NONE
+            and doubt_about(survey.header[column.at], values, survey.source) is not ConsentDoubt.NONE
         )
         for each in column.values:
             if was_asked or (column.is_asked and each.basis == "answer"):
@@ -408,7 +408,7 @@ def to_remember(survey: Survey) -> dict[bytes, str]:
     return found
 
 
-def checked_answers(survey: Survey, given: Mapping[str, Mapping[str, str]]) -> dict[str, dict[str, str]]:
+def checked_answers(survey: ValueSurvey, given: Mapping[str, Mapping[str, str]]) -> dict[str, dict[str, str]]:
     """Add a request's answers, by column label and value, to the earlier ones. Raises Invalid."""
     topics = {import_rules.column_label(survey.header, at): (at, topic) for at, topic in _topics(survey)}
     answers = {at: dict(each) for at, each in survey.answers.items()}

@@ -7,13 +7,13 @@ from dataclasses import replace
 from typing import Final
 
 from threefold_crm.mail_in import bounces, lists, senders
-from threefold_crm.mail_in.bounces import Category, Finding
+from threefold_crm.mail_in.bounces import Category, SetAsideReason
 from threefold_crm.mail_in.lists import MailingList
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model import permissions
 from threefold_crm.request_context import Connection, Row, Tx
 
-_NEWSLETTER: Final = Finding(
+_NEWSLETTER: Final = SetAsideReason(
     Category.BULK, "The message came through the company's group, and looks like a newsletter."
 )
 _ALL: Final = """
@@ -47,7 +47,7 @@ async def admit(tx: Tx, mail: Mail, own_addresses: Collection[str], *, has_case:
     if is_own and via.address and (is_newsletter or via.is_bulk):
         return replace(mail, finding=_NEWSLETTER, list_name=name)
     claim = f" It came from {via.address}, which names this person as the author." if via.author else ""
-    return replace(mail, finding=Finding(Category.BULK, finding.reason + claim), list_name=name)
+    return replace(mail, finding=SetAsideReason(Category.BULK, finding.reason + claim), list_name=name)
 
 
 def name_of(mail: Mail) -> str:

@@ -21,7 +21,7 @@ from typing import Final
 
 from threefold_crm.mail_in import bounces, forwards, lists, mime, quotes, senders
 from threefold_crm.mail_in import mime as people
-from threefold_crm.mail_in.bounces import Category, Finding
+from threefold_crm.mail_in.bounces import Category, SetAsideReason
 from threefold_crm.mail_in.mime import Person
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.mail_out import copies
@@ -35,11 +35,11 @@ _MIN_NAME_LENGTH: Final = 4
 _DELIVERY_HEADERS: Final = ("delivered-to", "x-original-to", "envelope-to", "resent-from")
 _MIN_FORM_USERS: Final = 2  # a known contact that has named this many other people in Reply-To is a form
 
-_NO_FORWARD: Final = Finding(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")
-_UNCLEAR: Final = Finding(
+_NO_FORWARD: Final = SetAsideReason(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")
+_UNCLEAR: Final = SetAsideReason(
     Category.EMPLOYEE, "An employee forwarded this message, and it is unclear who the customer is."
 )
-UNCLEAR_MAILBOX: Final = Finding(
+UNCLEAR_MAILBOX: Final = SetAsideReason(
     Category.EMPLOYEE,
     "A mailbox that may be the company's forwarded this message, and it is unclear who the customer is.",
 )
@@ -219,7 +219,7 @@ _OPENER: Final = "SELECT sender, mailer, reply_to FROM crm.incoming_mail WHERE r
 _EARLIER: Final = "SELECT reply_to FROM crm.incoming_mail WHERE sender = %s ORDER BY arrived_at DESC LIMIT 20"
 
 
-async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mail | Finding:
+async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mail | SetAsideReason:
     """The customer's message within the employee's, or why the employee's message is set aside."""
     found = await asyncio.to_thread(forwards.originals, mail)
     domains = {lists.domain_of(each) for each in (mail.sender, *own_addresses)}

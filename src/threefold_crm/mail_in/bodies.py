@@ -16,7 +16,7 @@ from itertools import takewhile
 from typing import Final
 
 from threefold_crm.mail_in import charsets, html_text, mime, tnef
-from threefold_crm.mail_in.mime import Budget, Part
+from threefold_crm.mail_in.mime import Budget, MimePart
 
 _SIGNED_DATA: Final = bytes.fromhex("2a864886f70d010702")
 _ENVELOPED_DATA: Final = (bytes.fromhex("2a864886f70d010703"), bytes.fromhex("2a864886f70d0109100117"))
@@ -94,14 +94,14 @@ def _elements(data: bytes, budget: Budget) -> Iterator[tuple[int, bytes]]:
 
 
 @dataclass(frozen=True, slots=True)
-class File:
+class IncomingFile:
     name: str
     media_type: str
     data: bytes = field(repr=False)
 
 
 @dataclass(slots=True)
-class Content:
+class MailContent:
     """The texts and files that are collected from the parts of a message.
 
     ``notes`` says what an employee should know about the files. ``copies`` are texts that usually repeat ``texts``.
@@ -110,7 +110,7 @@ class Content:
     """
 
     texts: list[str] = field(default_factory=list)
-    files: list[File] = field(default_factory=list)
+    files: list[IncomingFile] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     copies: list[str] = field(default_factory=list)
     html: list[str] = field(default_factory=list)
@@ -124,7 +124,7 @@ class Content:
             return "\n\n".join(self.copies)
         return "\n\n".join(self.texts + [each for each in self.copies if not known or _words(each) - known])
 
-    def add(self, other: Content) -> None:
+    def add(self, other: MailContent) -> None:
         self.texts += other.texts
         self.files += other.files
         self.notes += other.notes
@@ -134,18 +134,22 @@ class Content:
         self.pictures |= other.pictures
 
 
-def content_of(part: Part, budget: Budget, level: int = 0, *, to_show: bool = False) -> Content:
+def content_of(part: MimePart, budget: Budget, level: int = 0, *, to_show: bool = False) -> MailContent:
     """The text and the files of a part. ``level``: the number of packed files around it.
 
     ``to_show``: do not decode the files that can hold no text, picture or message.
     """
     if not part.is_multipart():
         if to_show and not _can_be_shown(part):
-            return Content()
+            return MailContent()
         if part.decoded is None:
             name = f"{_name_of(part)[:150] or 'message'}.encoded.txt"
             note = f"A part could not be read: its encoding is unknown or damaged. It is in the file {name}."
-            return Content(files=[File(name, "text/plain", part.source)], notes=[note]) if part.source else Content()
+            return (
+                MailContent(files=[IncomingFile(name, "text/plain", part.source)], notes=[note])
+                if part.source
+                else MailContent()
+            )
         if _is_text(part):
             return _text_of(part, budget, level)
         content = _file_of(part, budget, level)
@@ -155,7 +159,7 @@ def content_of(part: Part, budget: Budget, level: int = 0, *, to_show: bool = Fa
     found = [content_of(child, budget, level, to_show=to_show) for child in part.children]
     if part.media_type == "multipart/alternative":
         _keep_one_text(found)
-    content = Content(notes=[*_NOTES.get(part.media_type, ())])
+    content = MailContent(notes=[*_NOTES.get(part.media_type, ())])
     for each in found:
         content.add(each)
     return content
@@ -183,7 +187,7 @@ def _unmarked(text: str) -> str:
     return text.replace(html_text.STRUCK, "").replace("]", "")
 
 
-def _keep_one_text(alternatives: list[Content]) -> None:
+def _keep_one_text(alternatives: list[MailContent]) -> None:
     """Keep the last HTML and the first text, which is the plain one.
 
     The text of the HTML is kept instead if it has struck words, or if the plain one is only a short pointer to it.
@@ -203,11 +207,11 @@ def _keep_one_text(alternatives: list[Content]) -> None:
         each.notes = [note for note in each.notes if _ORIGINAL not in note]
 
 
-def _name_of(part: Part) -> str:
+def _name_of(part: MimePart) -> str:
     return part.parameter("filename", "content-disposition") or part.parameter("name")
 
 
-def _is_text(part: Part) -> bool:
+def _is_text(part: MimePart) -> bool:
     """Whether the part is the sender's text. That includes a multipart whose boundary is missing."""
     if part.depth and (_name_of(part) or part.get_content_disposition() == "attachment"):
         return False
@@ -216,7 +220,7 @@ def _is_text(part: Part) -> bool:
     return part.media_type.startswith("multipart/")
 
 
-def _can_be_shown(part: Part) -> bool:
+def _can_be_shown(part: MimePart) -> bool:
     """Whether the part can be a text, a picture of the HTML or a message, or can have one packed in it."""
     media_type = part.media_type
     return (
@@ -228,13 +232,13 @@ def _can_be_shown(part: Part) -> bool:
     )
 
 
-def _text_of(part: Part, budget: Budget, level: int) -> Content:
-    content, is_html = Content(), part.media_type == "text/html"
+def _text_of(part: MimePart, budget: Budget, level: int) -> MailContent:
+    content, is_html = MailContent(), part.media_type == "text/html"
 
     def take_file(found: re.Match[bytes]) -> bytes:
         budget.spend("parts")
         try:
-            file = File(charsets.header_text(found[1].decode("latin-1"), label), "", mime.uudecode(found[2]))
+            file = IncomingFile(charsets.header_text(found[1].decode("latin-1"), label), "", mime.uudecode(found[2]))
         except ValueError:
             return found[0]
         content.add(_opened(file, budget, level))
@@ -252,12 +256,14 @@ def _text_of(part: Part, budget: Budget, level: int) -> Content:
     if is_html:
         data = _DATA_PICTURE.sub(take_picture, part.content)
         limit = _converted_size(data, budget)
-        html = _decoded(File("message.html", "text/html", part.content), label, content, data, limit)
+        html = _decoded(IncomingFile("message.html", "text/html", part.content), label, content, data, limit)
         text = charsets.clean(html_text.to_text(html))
         content.has_html = len(data) <= limit and bool(text.strip() or "<img" in html.lower())
     else:
         data = mime.UUENCODED_FILE.sub(take_file, part.content)
-        text = _decoded(File("original-text.txt", "text/plain", data), label, content, data, _MAX_CONVERTED_SIZE)
+        text = _decoded(
+            IncomingFile("original-text.txt", "text/plain", data), label, content, data, _MAX_CONVERTED_SIZE
+        )
         if part.parameter("format").lower() == "flowed":
             text = unflow(text, delete_space=part.parameter("delsp").lower() == "yes")
     if (text := _without_pgp(text, content)).strip():
@@ -274,7 +280,7 @@ def _converted_size(html: bytes, budget: Budget) -> int:
     return len(start) - len(rest) - 1 if len(tags) == _MAX_CONVERTED_TAGS else _MAX_CONVERTED_SIZE
 
 
-def _decoded(source: File, label: str, content: Content, data: bytes, limit: int) -> str:
+def _decoded(source: IncomingFile, label: str, content: MailContent, data: bytes, limit: int) -> str:
     """The text of ``data``, up to ``limit``. If it may differ from ``source``, ``content`` gets that and a note."""
     text, is_guess = charsets.read(data[:limit], label)
     if len(data) > limit:
@@ -285,73 +291,77 @@ def _decoded(source: File, label: str, content: Content, data: bytes, limit: int
         note = f"The character set is missing, unknown or wrong, so letters may be wrong. {_ORIGINAL}"
     else:
         return charsets.clean(text)
-    content.add(Content(files=[source], notes=[f"{note} is in the file {source.name}."]))
+    content.add(MailContent(files=[source], notes=[f"{note} is in the file {source.name}."]))
     return charsets.clean(text)
 
 
-def _without_pgp(text: str, content: Content) -> str:
+def _without_pgp(text: str, content: MailContent) -> str:
     if (unsigned := without_pgp_signatures(text)) != text:
         content.notes.append(_SIGNED_NOTE)
     if encrypted := "\n".join(PGP_MESSAGE.findall(unsigned)):
-        content.add(Content(files=[File("encrypted.asc", "text/plain", encrypted.encode())], notes=[_ENCRYPTED_NOTE]))
+        content.add(
+            MailContent(
+                files=[IncomingFile("encrypted.asc", "text/plain", encrypted.encode())], notes=[_ENCRYPTED_NOTE]
+            )
+        )
     return PGP_MESSAGE.sub("", unsigned)
 
 
-def _file_of(part: Part, budget: Budget, level: int) -> Content:
+def _file_of(part: MimePart, budget: Budget, level: int) -> MailContent:
     data, name, media_type = part.content, _name_of(part), part.media_type
     if media_type in ("message/rfc822", "message/global"):
         name = name or charsets.header_text(mime.read_headers(data).header("subject"))[:150] or "message"
         name = name.replace("/", "-").replace("\\", "-").removesuffix(".eml") + ".eml"
     elif "enveloped" in part.parameter("smime-type").lower() and data and not is_signed(data):
-        return Content(files=[File(name or _SMIME_NAME, media_type, data)], notes=[_ENCRYPTED_NOTE])
+        return MailContent(files=[IncomingFile(name or _SMIME_NAME, media_type, data)], notes=[_ENCRYPTED_NOTE])
     elif media_type.endswith("pkcs7-mime") and not (name and (part.depth or name.count(".") > 1)):
         name = _SMIME_NAME  # invoice.pdf.p7m is a file like any other
-    return _opened(File(name, media_type, data), budget, level)
+    return _opened(IncomingFile(name, media_type, data), budget, level)
 
 
-def _opened(file: File, budget: Budget, level: int) -> Content:
+def _opened(file: IncomingFile, budget: Budget, level: int) -> MailContent:
     """The file, or what is packed in it. One that cannot be unpacked stays as it is, with a note."""
     media_type = file.media_type.lower()
     if media_type == _UNKNOWN_TYPE or not mime.MEDIA_TYPE.fullmatch(media_type):
         media_type = mimetypes.guess_type(f"file.{file.name.rpartition('.')[2]}")[0] or _UNKNOWN_TYPE
-    file = File(file.name or _default_name(media_type), media_type, file.data)
+    file = IncomingFile(file.name or _default_name(media_type), media_type, file.data)
     if not file.data:
-        return Content(notes=[f"The file {file.name[:200]} is empty."])
+        return MailContent(notes=[f"The file {file.name[:200]} is empty."])
     if file.data.startswith(tnef.SIGNATURE) or media_type.endswith("ms-tnef") or file.name.lower() == _TNEF_NAME:
-        file, unpack = File(_TNEF_NAME, "application/vnd.ms-tnef", file.data), _from_tnef
+        file, unpack = IncomingFile(_TNEF_NAME, "application/vnd.ms-tnef", file.data), _from_tnef
     elif file.name.lower() == _SMIME_NAME or media_type == "multipart/signed":
         unpack = _from_smime
     else:
-        return Content(files=[file])
+        return MailContent(files=[file])
     reason = f"it is packed more than {_MAX_PACKED_DEPTH} levels deep"
     try:
         if level < _MAX_PACKED_DEPTH:
             return unpack(file, budget, level + 1)
     except ValueError as error:
         reason = str(error) if isinstance(error, mime.TooComplex) else "its format is unknown or damaged"
-    return Content(files=[file], notes=[f"The file {file.name[:200]} could not be read: {reason}."])
+    return MailContent(files=[file], notes=[f"The file {file.name[:200]} could not be read: {reason}."])
 
 
-def _from_smime(file: File, budget: Budget, level: int) -> Content:
+def _from_smime(file: IncomingFile, budget: Budget, level: int) -> MailContent:
     if is_encrypted(file.data):
-        return Content(files=[file], notes=[_ENCRYPTED_NOTE])
+        return MailContent(files=[file], notes=[_ENCRYPTED_NOTE])
     is_mime = file.media_type == "multipart/signed"  # as Outlook packs it in winmail.dat
     content = content_of(mime.read(file.data if is_mime else signed_content(file.data, budget), budget), budget, level)
     content.notes.append(_SIGNED_NOTE)
     return content
 
 
-def _from_tnef(file: File, budget: Budget, level: int) -> Content:
+def _from_tnef(file: IncomingFile, budget: Budget, level: int) -> MailContent:
     unpacked = tnef.read(file.data, budget) if file.data.startswith(tnef.SIGNATURE) else tnef.Unpacked(is_whole=False)
-    content = Content(copies=[unpacked.text] if unpacked.text else [])
+    content = MailContent(copies=[unpacked.text] if unpacked.text else [])
     for name, media_type, data in unpacked.files:
-        inner = _opened(File(name, media_type, data), budget, level)
+        inner = _opened(IncomingFile(name, media_type, data), budget, level)
         if inner.copies:  # the text of an attached message is not the sender's
-            inner.files.insert(0, File(f"{name or 'message'}.txt", "text/plain", inner.text.encode()))
+            inner.files.insert(0, IncomingFile(f"{name or 'message'}.txt", "text/plain", inner.text.encode()))
             inner.texts, inner.copies = [], []
         content.add(inner)
     if not unpacked.is_whole:
-        content.add(Content(files=[file], notes=[_TNEF_NOTE]))
+        content.add(MailContent(files=[file], notes=[_TNEF_NOTE]))
     return content
 
 

@@ -13,7 +13,7 @@ from enum import StrEnum
 from typing import Final
 
 from threefold_crm.mail_in import charsets, mime, quotes
-from threefold_crm.mail_in.mime import Part
+from threefold_crm.mail_in.mime import MimePart
 
 DAEMON: Final = re.compile(r"mail(er)?[-_. ]?(daemon|delivery?[-_. ](sub)?system)|\bmdaemon@", re.IGNORECASE)
 POSTMASTER: Final = re.compile(r"\bpost_?master\b", re.IGNORECASE)
@@ -87,12 +87,12 @@ class Bounce:
     headers: Mapping[str, str] = field(default_factory=dict)
 
 
-def has_null_path(message: Part) -> bool:
+def has_null_path(message: MimePart) -> bool:
     """Whether the envelope has no sender. Only programs send such messages."""
     return bool(_NULL_PATH.match(message.header("return-path")))
 
 
-def bounce_of(message: Part, subject: str, text: str, *, is_automatic_reply: bool) -> Bounce | None:
+def bounce_of(message: MimePart, subject: str, text: str, *, is_automatic_reply: bool) -> Bounce | None:
     """Read a message as a mail server's delivery report. Returns None if it is not such a report.
 
     ``is_automatic_reply`` says that the subject is that of an automatic reply; then only the standard format counts.
@@ -116,11 +116,11 @@ def bounce_of(message: Part, subject: str, text: str, *, is_automatic_reply: boo
     return replace(bounce, message_id=next(iter(ids), ""), headers=headers, recipients=recipients)
 
 
-def _text(part: Part) -> str:
+def _text(part: MimePart) -> str:
     return charsets.clean(charsets.decode(part.content[:_MAX_REPORT_SIZE]))
 
 
-def _is_report(message: Part, subject: str, report: str, *, has_parts: bool) -> bool:
+def _is_report(message: MimePart, subject: str, report: str, *, has_parts: bool) -> bool:
     """The less certain it is that a server wrote the message, the more signs it needs. A postmaster can be a person.
 
     ``has_parts``: it has a status part, or returns a message of its recipient.
@@ -152,14 +152,14 @@ def _is_report(message: Part, subject: str, report: str, *, has_parts: bool) -> 
     return signs >= 2 and (has_parts or is_named) if is_server else has_parts and is_named and names_address
 
 
-def _mentioned(message: Part, report: str) -> list[str]:
+def _mentioned(message: MimePart, report: str) -> list[str]:
     """The addresses in the text of a report, without those of its sender, its recipient and the postmaster."""
     own = set(message.addresses("from", "to"))
     found = mime.addresses_in(_OTHER_ADDRESSES.sub("", report))
     return [each for each in found if each not in own and not POSTMASTER.match(each) and not DAEMON.match(each)]
 
 
-def _from_text(message: Part, subject: str, report: str, returned: Part) -> Bounce:
+def _from_text(message: MimePart, subject: str, report: str, returned: MimePart) -> Bounce:
     mentioned, addressed = _mentioned(message, report), returned.addresses("to", "cc")
     recipients = message.addresses("x-failed-recipients") or [
         each for each in mentioned[:_MAX_RECIPIENTS] if each in addressed
@@ -172,7 +172,7 @@ def _from_text(message: Part, subject: str, report: str, returned: Part) -> Boun
     )
 
 
-def _with_fields(bounce: Bounce, report: str, returned: Part) -> Bounce:
+def _with_fields(bounce: Bounce, report: str, returned: MimePart) -> Bounce:
     """Standard fields win over the text. A repeated field starts the next recipient: empty lines are often missing."""
     blocks: list[dict[str, str]] = [{}]
     for name, value in _FIELD.findall(report):
@@ -230,14 +230,14 @@ class Category(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class SetAsideReason:
     """The category and the reason with which a message is set aside. ``reason`` is a sentence for employees."""
 
     category: Category
     reason: str
 
 
-def accepts_receipt(headers: Part, sender: str) -> bool:
+def accepts_receipt(headers: MimePart, sender: str) -> bool:
     suppressed = re.search(r"all|oof|autoreply", headers.header("x-auto-response-suppress"), re.IGNORECASE)
     # The header of a rule hides whether a program wrote a reply.
     may_loop = _word(headers, "auto-submitted") not in ("", "no") and (
@@ -250,7 +250,7 @@ def is_automatic_subject(subject: str) -> bool:
     return bool(_AUTOMATIC_SUBJECT.match(subject))
 
 
-def is_forward_by_rule(message: Part, sender: str, subject: str) -> bool:
+def is_forward_by_rule(message: MimePart, sender: str, subject: str) -> bool:
     """Whether a rule of the sender's mailbox forwarded another message. Its automatic replies have the same headers."""
     is_by_rule = sender in message.addresses(_RULE_OWNERS) or _word(message, "auto-submitted") == "auto-forwarded"
     prefix = quotes.FORWARD_SUBJECT.match(subject)
@@ -273,7 +273,9 @@ def is_own_address(address: str, own_addresses: Collection[str]) -> bool:
     return not {address, re.sub(r"\+[^@]*@", "@", address)}.isdisjoint(each.lower() for each in own_addresses)
 
 
-def finding_of(message: Part, sender: str, subject: str, bounce: Bounce | None, author: str) -> Finding | None:
+def finding_of(
+    message: MimePart, sender: str, subject: str, bounce: Bounce | None, author: str
+) -> SetAsideReason | None:
     """Why the message is set aside; None if its headers show nothing against a person as its author.
 
     ``author``: the address of the person whose message a rule forwarded.
@@ -281,20 +283,22 @@ def finding_of(message: Part, sender: str, subject: str, bounce: Bounce | None, 
     if bounce is not None:
         return _bounce_finding(bounce)
     if _word(message, "x-spam-flag") == "yes" or _word(message, "x-spam") in ("yes", "true"):
-        return Finding(Category.SPAM, "The mail server marked the message as spam.")
+        return SetAsideReason(Category.SPAM, "The mail server marked the message as spam.")
     if any("dmarc=fail" in message.header(name).lower() for name in _AUTHENTICATION_HEADERS):
-        return Finding(Category.SPAM, "The sender's address may be forged: it failed the mail server's DMARC check.")
+        return SetAsideReason(
+            Category.SPAM, "The sender's address may be forged: it failed the mail server's DMARC check."
+        )
     is_forward = bool(author) and not (DAEMON.match(author) or POSTMASTER.match(author))
     if sign := _sign_of_program(message, subject, is_passed_on=is_forward or _is_redirected(message, sender)):
-        return Finding(Category.AUTOMATIC, f"A program sent this message ({sign}).")
+        return SetAsideReason(Category.AUTOMATIC, f"A program sent this message ({sign}).")
     if sign := sign_of_list(message):
-        return Finding(Category.BULK, f"The message was sent to many recipients ({sign}).")
+        return SetAsideReason(Category.BULK, f"The message was sent to many recipients ({sign}).")
     if not sender:
-        return Finding(Category.NO_SENDER, "The message has no valid sender address.")
+        return SetAsideReason(Category.NO_SENDER, "The message has no valid sender address.")
     return None
 
 
-def _is_redirected(message: Part, sender: str) -> bool:
+def _is_redirected(message: MimePart, sender: str) -> bool:
     """Whether a rule of another mailbox than the sender's passed the message on."""
     owners = set(message.addresses(_RULE_OWNERS))
     if not owners and "x-ms-exchange-generated-message-source" in message:
@@ -303,21 +307,21 @@ def _is_redirected(message: Part, sender: str) -> bool:
     return bool(owners) and sender not in owners and was_received
 
 
-def _bounce_finding(bounce: Bounce) -> Finding:
+def _bounce_finding(bounce: Bounce) -> SetAsideReason:
     about = f"a message to {bounce.recipient}" if bounce.recipient else "a message"
     detail = f": {bounce.reason.rstrip('.')}." if bounce.reason else "."
     if bounce.failed:
-        return Finding(Category.BOUNCE, f"A mail server could not deliver {about}{detail}")
-    return Finding(Category.DELIVERY_NOTICE, f"A mail server reports a delay or the delivery of {about}{detail}")
+        return SetAsideReason(Category.BOUNCE, f"A mail server could not deliver {about}{detail}")
+    return SetAsideReason(Category.DELIVERY_NOTICE, f"A mail server reports a delay or the delivery of {about}{detail}")
 
 
-def _word(message: Part, name: str) -> str:
+def _word(message: MimePart, name: str) -> str:
     """The first word of a header, in lower case."""
     found = re.match(r"[a-z0-9_-]{1,40}", message.header(name).lower())
     return found[0] if found else ""
 
 
-def _sign_of_program(message: Part, subject: str, *, is_passed_on: bool) -> str:
+def _sign_of_program(message: MimePart, subject: str, *, is_passed_on: bool) -> str:
     """Name the first sign that a program wrote the message, or return "" if there is none.
 
     ``is_passed_on`` says that a rule of Exchange passed the message on. Such a rule marks a person's message as
@@ -337,7 +341,7 @@ def _sign_of_program(message: Part, subject: str, *, is_passed_on: bool) -> str:
     return next((name for name, applies in signs.items() if applies), "")
 
 
-def sign_of_list(message: Part) -> str:
+def sign_of_list(message: MimePart) -> str:
     """The header that marks the message as list mail; empty if there is none."""
     if (precedence := _word(message, "precedence")) in ("bulk", "list", "junk"):
         return f"Precedence: {precedence}"

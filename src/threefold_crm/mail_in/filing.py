@@ -24,8 +24,8 @@ from threefold.kernel.report import log_event
 from threefold_crm.clocks import case_clocks, case_states
 from threefold_crm.mail_in import accepted_lists, addressing, bounces, parser, returned, senders, stored
 from threefold_crm.mail_in.addressing import Forwarder
-from threefold_crm.mail_in.bodies import File
-from threefold_crm.mail_in.bounces import Category, Finding
+from threefold_crm.mail_in.bodies import IncomingFile
+from threefold_crm.mail_in.bounces import Category, SetAsideReason
 from threefold_crm.mail_in.parser import Mail, Remark
 from threefold_crm.mail_out import copies, queue, threads
 from threefold_crm.mail_out.threads import CaseKey
@@ -34,7 +34,7 @@ from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox
 from threefold_crm.records import attachments
 from threefold_crm.records import service as records
-from threefold_crm.request_context import Change, Row, Tx
+from threefold_crm.request_context import RecordChange, Row, Tx
 
 LIVE_KIND: Final = "incoming_mail"  # the kind of the live events about incoming mail
 REASON: Final = "received by e-mail"  # for the data log
@@ -48,7 +48,7 @@ _LOCK_KEY: Final = 0x7EF036  # arbitrary; unique among the advisory locks of thi
 _NO_SUBJECT: Final = "(no subject)"
 
 
-class Outcome(StrEnum):
+class MailOutcome(StrEnum):
     """What became of a message. The values are stored."""
 
     ISSUE = "issue"
@@ -63,7 +63,7 @@ class Outcome(StrEnum):
 class Filed:
     """The result for one message. ``repeated``: it was filed earlier, with this result."""
 
-    outcome: Outcome
+    outcome: MailOutcome
     record_kind: str | None = None
     record_id: UUID | None = None
     interaction_id: UUID | None = None
@@ -86,10 +86,10 @@ async def file(
     # A visible row may not be durable yet. This writes, so the commit waits for all earlier WAL too.
     known = await (await tx.connection.execute(_CONFIRM, [mail.fingerprint])).fetchone()
     if known is not None:
-        return Filed(**{**known, "outcome": Outcome(known["outcome"])}, repeated=True)
+        return Filed(**{**known, "outcome": MailOutcome(known["outcome"])}, repeated=True)
     if mail.fingerprint in erased:
-        await store(tx, Mail(mail.fingerprint), Filed(Outcome.ERASED), arrived_at)
-        return Filed(Outcome.ERASED)
+        await store(tx, Mail(mail.fingerprint), Filed(MailOutcome.ERASED), arrived_at)
+        return Filed(MailOutcome.ERASED)
     try:
         # A savepoint. Notifications come last, because they read the sender from the stored row.
         async with tx.connection.transaction(), inbox.notify_together(tx):
@@ -104,7 +104,7 @@ async def file(
             raise
         log_event("a message cannot be filed and is set aside", level="warning", error=type(error).__name__)
         reason = "The message could not be filed because of an error in the CRM."
-        filed = Filed(Outcome.SET_ASIDE, category=Category.UNREADABLE, reason=reason)
+        filed = Filed(MailOutcome.SET_ASIDE, category=Category.UNREADABLE, reason=reason)
         await store(tx, mail, filed, arrived_at, own_addresses)
     return filed
 
@@ -115,7 +115,7 @@ async def lock(tx: Tx) -> None:
 
 async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addresses: Collection[str] = ()) -> None:
     """Write or replace the row of a message. It has the source, unless the message is filed without its files."""
-    is_aside = filed.outcome is Outcome.SET_ASIDE
+    is_aside = filed.outcome is MailOutcome.SET_ASIDE
     is_cut = mail.finding is not None and mail.finding.category is Category.TOO_LARGE
     tx.bulky = tx.bulky or len(mail.raw) > _BULKY_SIZE
     values = asdict(filed) | {name: getattr(mail, name) for name in ("fingerprint", "sender", "sender_name", "subject")}
@@ -134,7 +134,7 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
         "list_name": mail.list_name if is_aside else "",
     }
     row = (await (await tx.connection.execute(_STORE, values)).fetchall())[0]
-    tx.changed.add(Change(LIVE_KIND, row["id"]))
+    tx.changed.add(RecordChange(LIVE_KIND, row["id"]))
 
 
 async def case_of(tx: Tx, mail: Mail) -> CaseKey | None:
@@ -156,7 +156,7 @@ async def enter(tx: Tx, mail: Mail, key: CaseKey | None, own_addresses: Collecti
         case = {"id": filed.record_id, "contact_id": filed.contact_id}
     else:
         filed = await _add_message(tx, mail, contacts, key[0], case)
-    if filed.outcome is not Outcome.NOTE and filed.contact_id == case["contact_id"]:
+    if filed.outcome is not MailOutcome.NOTE and filed.contact_id == case["contact_id"]:
         await addressing.keep_others(tx, mail, case, own_addresses)
     if filed.record_kind and filed.record_id:
         await returned.count_answer(tx, mail, (filed.record_kind, filed.record_id))
@@ -189,34 +189,36 @@ async def _decide(
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await is_employees_own(tx, mail, key):
         found = await addressing.as_original(tx, mail, own_addresses)
-        if forwarder is Forwarder.UNCLEAR or (forwarder and isinstance(found, Finding)):
+        if forwarder is Forwarder.UNCLEAR or (forwarder and isinstance(found, SetAsideReason)):
             found = addressing.UNCLEAR_MAILBOX
         mail, finding = (found, None) if isinstance(found, Mail) else (mail, found)
     if finding is not None:
         return mail, await _set_aside(tx, mail, finding, key)
     if deleted := await senders.deleted_contact_of(tx, mail.sender):
         category = Category.DELETED_CUSTOMER
-        return received, Filed(Outcome.SET_ASIDE, contact_id=deleted, category=category, reason=senders.DELETED_SENDER)
+        return received, Filed(
+            MailOutcome.SET_ASIDE, contact_id=deleted, category=category, reason=senders.DELETED_SENDER
+        )
     return mail, await enter(tx, mail, key, own_addresses, receipt=await _gets_receipt(tx, mail, arrived_at))
 
 
-async def _loop(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Finding | None:
+async def _loop(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> SetAsideReason | None:
     if mail.bounce is not None:
         return None
     if await threads.is_own(tx.connection, mail.message_id):
-        return Finding(Category.LOOP, "The CRM sent this message, and it came back.")
+        return SetAsideReason(Category.LOOP, "The CRM sent this message, and it came back.")
     if bounces.is_own_address(mail.sender, own_addresses):
-        return Finding(Category.LOOP, "The sender is the CRM's own address.")
+        return SetAsideReason(Category.LOOP, "The sender is the CRM's own address.")
     return None
 
 
-async def _flood(tx: Tx, mail: Mail, arrived_at: datetime) -> Finding | None:
+async def _flood(tx: Tx, mail: Mail, arrived_at: datetime) -> SetAsideReason | None:
     """Count by the time of arrival: after an outage, many ordinary messages are filed in a short time."""
     cursor = await tx.connection.execute(_RECENT, [mail.sender, arrived_at - FLOOD_WINDOW, arrived_at, MAX_MESSAGES])
     if cursor.rowcount < MAX_MESSAGES:
         return None
     minutes = FLOOD_WINDOW.seconds // 60
-    return Finding(Category.FLOOD, f"This address sent more than {MAX_MESSAGES} messages in {minutes} minutes.")
+    return SetAsideReason(Category.FLOOD, f"This address sent more than {MAX_MESSAGES} messages in {minutes} minutes.")
 
 
 async def _gets_receipt(tx: Tx, mail: Mail, arrived_at: datetime) -> bool:
@@ -226,14 +228,14 @@ async def _gets_receipt(tx: Tx, mail: Mail, arrived_at: datetime) -> bool:
     return cursor.rowcount < MAX_RECEIPTS
 
 
-async def _set_aside(tx: Tx, mail: Mail, finding: Finding, key: CaseKey | None) -> Filed:
+async def _set_aside(tx: Tx, mail: Mail, finding: SetAsideReason, key: CaseKey | None) -> Filed:
     bounce = mail.bounce
     if bounce is not None and bounce.failed:
         await returned.record_bounce(tx, bounce, mail.text)
     contacts = await senders.contacts_of(tx, bounce.recipient if bounce else mail.sender)
     kind, id_ = key or (None, None)
     contact = contacts[0] if contacts else None
-    return Filed(Outcome.SET_ASIDE, kind, id_, contact_id=contact, category=finding.category, reason=finding.reason)
+    return Filed(MailOutcome.SET_ASIDE, kind, id_, contact_id=contact, category=finding.category, reason=finding.reason)
 
 
 async def _lock_case(tx: Tx, key: CaseKey | None) -> Row | None:
@@ -257,7 +259,7 @@ async def _open_query(tx: Tx, mail: Mail, contacts: list[UUID], *, receipt: bool
     await threads.remember(tx, mail.message_id, "queries", case["id"])
     if receipt:
         await queue.send_receipt(tx, "queries", case)
-    return Filed(Outcome.ISSUE, "queries", case["id"], None, contact, warning=" ".join(mail.notes), receipt=receipt)
+    return Filed(MailOutcome.ISSUE, "queries", case["id"], None, contact, warning=" ".join(mail.notes), receipt=receipt)
 
 
 async def _add_remark(tx: Tx, remark: Remark, query: Row) -> None:
@@ -297,7 +299,7 @@ async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case
     await _attach(tx, mail.files, (kind, case["id"]), message["id"])
     if not warning:  # remembered ids are sent to the customer, in References
         await threads.remember(tx, mail.message_id, kind, case["id"])
-    outcome, notes = Outcome.NOTE if warning else Outcome.ANSWER, " ".join((warning, *mail.notes)).strip()
+    outcome, notes = MailOutcome.NOTE if warning else MailOutcome.ANSWER, " ".join((warning, *mail.notes)).strip()
     return Filed(outcome, kind, case["id"], message["id"], None if employee else contact, warning=notes)
 
 
@@ -308,7 +310,7 @@ async def _reopen(tx: Tx, kind: str, case: Row) -> None:
         await records.change(tx, RECORD_TYPES[kind], case["id"], {"status": case_states.REOPENED[kind]}, None)
 
 
-async def _attach(tx: Tx, files: Sequence[File], key: CaseKey, interaction: UUID | None) -> None:
+async def _attach(tx: Tx, files: Sequence[IncomingFile], key: CaseKey, interaction: UUID | None) -> None:
     new = [attachments.NewFile(each.name, each.media_type, each.data) for each in files]
     await attachments.put_all(tx, RECORD_TYPES[key[0]], key[1], new, interaction=interaction)
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold_crm.mail_in import bounces, mime, parser, quotes
-from threefold_crm.mail_in.bodies import File
+from threefold_crm.mail_in.bodies import IncomingFile
 from threefold_crm.mail_in.mime import Person
 from threefold_crm.mail_in.parser import Mail, Remark
 
@@ -113,7 +113,7 @@ def without_original(mail: Mail, customer: Person) -> Mail:
     return replace(_by(mail, customer, "", text, mail.files), has_html=False)
 
 
-def attached_in(files: Iterable[File]) -> File | None:
+def attached_in(files: Iterable[IncomingFile]) -> IncomingFile | None:
     """The attached message, if there is exactly one."""
     found = _messages(files)
     return found[0] if len(found) == 1 else None
@@ -133,11 +133,13 @@ def _announces_forward(lines: list[str]) -> bool:
     return any(quotes.FORWARD_LINE.match(_bare(each)) for each in lines[:_MAX_OWN_LINES])
 
 
-def _messages(files: Iterable[File]) -> list[File]:
+def _messages(files: Iterable[IncomingFile]) -> list[IncomingFile]:
     return [each for each in files if each.media_type in _MESSAGE_TYPES or each.name.lower().endswith(".eml")]
 
 
-def _inline_originals(mail: Mail, lines: list[str], inlines: list[Inline], files: tuple[File, ...]) -> list[Mail]:
+def _inline_originals(
+    mail: Mail, lines: list[str], inlines: list[Inline], files: tuple[IncomingFile, ...]
+) -> list[Mail]:
     found = []
     for each in inlines:
         if _HAS_INSERTED_REMARKS.search("\n".join(lines[: each.head] + lines[each.limit :])):
@@ -174,7 +176,7 @@ def _attached_originals(mail: Mail) -> list[Mail]:
     ]
 
 
-def _by(mail: Mail, author: Person, subject: str, remark: str, files: tuple[File, ...]) -> Mail:
+def _by(mail: Mail, author: Person, subject: str, remark: str, files: tuple[IncomingFile, ...]) -> Mail:
     """The forward as a message of its author, still without text. The employee's subject is never the customer's."""
     subject = " ".join(subject.split())
     while prefix := quotes.FORWARD_SUBJECT.match(subject):

@@ -71,7 +71,7 @@ _LINES: Final = frozenset({"div", "tr", "li", "dt", "dd", "section", "article", 
 _MAX_QUOTE_DEPTH: Final = 10
 
 
-class Kind(Enum):
+class HtmlTokenKind(Enum):
     TEXT = auto()
     START = auto()
     END = auto()
@@ -81,7 +81,7 @@ class Kind(Enum):
 class Token(NamedTuple):
     """A text or a tag of an HTML document. ``source`` is the text, or the attributes of the tag, as written."""
 
-    kind: Kind
+    kind: HtmlTokenKind
     name: str = ""
     source: str = ""
 
@@ -102,12 +102,12 @@ def read_tokens(html: str) -> Iterator[Token]:
     elements, position = _OpenElements(), 0
     for found in _MARKUP.finditer(html):
         if position < found.start():
-            yield Token(Kind.TEXT, "", html[position : found.start()])
+            yield Token(HtmlTokenKind.TEXT, "", html[position : found.start()])
         position, name = found.end(), (found["tag"] or "").lower()
         if name and name not in _IGNORED:
             yield from elements.end(name) if found["end"] else elements.start(name, found["attributes"])
-    yield Token(Kind.TEXT, "", html[position:])
-    yield from (Token(Kind.END, each.name) for each in reversed(elements.stack))
+    yield Token(HtmlTokenKind.TEXT, "", html[position:])
+    yield from (Token(HtmlTokenKind.END, each.name) for each in reversed(elements.stack))
 
 
 def style_sheet(html: str) -> str:
@@ -129,15 +129,19 @@ class _OpenElements:
         for each in _ENDS.get(name, ()):
             if self._is_open(each):
                 yield from self._close(each)
-        yield Token(Kind.VOID, name, attributes) if name in _VOID else self._push(Token(Kind.START, name, attributes))
+        yield (
+            Token(HtmlTokenKind.VOID, name, attributes)
+            if name in _VOID
+            else self._push(Token(HtmlTokenKind.START, name, attributes))
+        )
 
     def end(self, name: str) -> Iterator[Token]:
         if self._is_open(name):
             yield from self._close(name)
         elif name == "br":
-            yield Token(Kind.VOID, name)
+            yield Token(HtmlTokenKind.VOID, name)
         elif name == "p":
-            yield from (Token(Kind.START, name), Token(Kind.END, name))
+            yield from (Token(HtmlTokenKind.START, name), Token(HtmlTokenKind.END, name))
 
     def _is_open(self, name: str) -> bool:
         """An element outside the current table or list does not count."""
@@ -157,7 +161,7 @@ class _OpenElements:
         del self.stack[place:]
         for each in reversed(closed):
             self._places[each.name].pop()
-            yield Token(Kind.END, each.name)
+            yield Token(HtmlTokenKind.END, each.name)
         if len(closed) > 1 and name not in _TABLE_PARTS:
             inner = [each for each in closed[1:] if each.name in FORMATTING]
             yield from (
@@ -250,7 +254,7 @@ def lines_of(tokens: Iterable[Token], style_sheet: str) -> tuple[list[str], list
     ends: list[int] = []
     number = 0
     for number, token in enumerate(tokens):
-        if token.kind is Kind.TEXT:
+        if token.kind is HtmlTokenKind.TEXT:
             writer.text(token.text)
         else:
             writer.tag(token)
@@ -286,7 +290,7 @@ class _Writer:
             self._add(line)
 
     def tag(self, token: Token) -> None:
-        name, closing = token.name, token.kind is Kind.END
+        name, closing = token.name, token.kind is HtmlTokenKind.END
         if name == "br":
             self.end_line(always=True)
         elif name == "a":
@@ -305,7 +309,7 @@ class _Writer:
             self._division(token)
         if closing:
             self._strikes.end()
-        elif token.kind is Kind.START:
+        elif token.kind is HtmlTokenKind.START:
             self._strikes.start(token)
 
     def end_line(self, *, always: bool = False) -> None:
@@ -344,7 +348,7 @@ class _Writer:
 
     def _division(self, token: Token) -> None:
         """An empty line separates Outlook's header lines from the text below them."""
-        if token.kind is Kind.START:
+        if token.kind is HtmlTokenKind.START:
             self._divisions.append("divRplyFwdMsg" in token.source)
         elif self._divisions and self._divisions.pop():
             self.end_line(always=True)

@@ -18,7 +18,7 @@ from urllib.parse import unquote
 import nh3
 
 from threefold_crm.mail_in import forwards, html_text, mime, parser, quotes
-from threefold_crm.mail_in.html_text import Kind, Token
+from threefold_crm.mail_in.html_text import HtmlTokenKind, Token
 from threefold_crm.mail_in.mime import Person, TooComplex
 from threefold_crm.records import previews
 
@@ -130,7 +130,7 @@ def document_of(
             lines, mail.subject, has_references=bool(mail.references), to=mail.to + mail.cc
         )
         if start and all(
-            token.kind is not Kind.TEXT for each in (start, end) for token in tokens[ends[each - 1] :][:1]
+            token.kind is not HtmlTokenKind.TEXT for each in (start, end) for token in tokens[ends[each - 1] :][:1]
         ):
             body = f"{part(0, start)}<details><summary>Quoted text</summary>{part(start, end)}</details>"
             body += part(end, len(lines)) if end < len(lines) else ""
@@ -159,10 +159,10 @@ def _limited(tokens: Iterator[Token]) -> list[Token]:
     found = list(islice(tokens, MAX_TOKENS + 1))
     open_sizes, repeated = [0], 0  # at each depth, the size of all open formatting tags
     for token in found:
-        if token.kind is Kind.START:
+        if token.kind is HtmlTokenKind.START:
             is_copied = token.name in html_text.FORMATTING or token.name == "a"
             open_sizes.append(open_sizes[-1] + (len(token.source) + _TAG_SIZE if is_copied else 0))
-        elif token.kind is Kind.END:
+        elif token.kind is HtmlTokenKind.END:
             open_sizes.pop()
         repeated += open_sizes[-1]
         if len(found) > MAX_TOKENS or len(open_sizes) > MAX_DEPTH or repeated > _MAX_REPEATED_SIZE:
@@ -174,11 +174,11 @@ def _within_ancestors(tokens: list[Token], first: int, last: int) -> list[Token]
     """A range of tokens, after the start tags of the elements in which it begins."""
     ancestors: list[Token] = []
     for number, token in enumerate(tokens):
-        if number >= first and token.kind is not Kind.END:
+        if number >= first and token.kind is not HtmlTokenKind.END:
             return ancestors + tokens[number:last]
-        if token.kind is Kind.START:
+        if token.kind is HtmlTokenKind.START:
             ancestors.append(token)
-        elif token.kind is Kind.END:
+        elif token.kind is HtmlTokenKind.END:
             ancestors.pop()
     return []
 
@@ -223,9 +223,9 @@ def _cleaned(tokens: list[Token], pictures: _Pictures) -> str:
 def _written(token: Token, pictures: _Pictures) -> str:
     """The token as HTML that every parser reads alike. A picture that is not shown becomes its description."""
     name = "div" if token.name == "body" else token.name
-    if token.kind is Kind.TEXT:
+    if token.kind is HtmlTokenKind.TEXT:
         return escape(token.text)
-    if token.kind is Kind.END:
+    if token.kind is HtmlTokenKind.END:
         return f"</{name}>"
     attributes = token.attributes
     if name == "img":

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold_crm.mail_in import bounces, mime
-from threefold_crm.mail_in.mime import Part, Person
+from threefold_crm.mail_in.mime import MimePart, Person
 
 _ID: Final = re.compile(r"<([!-;=?-~]{1,200})>[^<>]*$|^([!-;=?-~]{1,200})$")
 _POSTING_HEADERS: Final = ("list-post", "mailing-list", "x-beenthere")
@@ -59,7 +59,7 @@ class MailingList:
         return any(are_related(self.domain, domain_of(each)) for each in own_addresses)
 
 
-def list_of(headers: Part, sender: Person, label: str) -> MailingList | None:
+def list_of(headers: MimePart, sender: Person, label: str) -> MailingList | None:
     """Return the mailing list that passed a message on, or None if the headers show no list.
 
     ``sender`` is the person in From. ``label`` is the character set of the headers.
@@ -108,7 +108,7 @@ def _fits(address: str, id_: str) -> bool:
     return f".{id_.replace('@', '.')}".endswith(f".{domain_of(address)}")
 
 
-def _address(headers: Part, id_: str, sender: Person) -> str:
+def _address(headers: MimePart, id_: str, sender: Person) -> str:
     recipients = headers.addresses("to", "cc")
     named = [each for name in _POSTING_HEADERS for each in mime.addresses_in(headers.header(name))[:1]]
     named += [each for each in headers.addresses("sender") if each in recipients and each != sender.address]
@@ -118,7 +118,7 @@ def _address(headers: Part, id_: str, sender: Person) -> str:
     return next(same, "") or next((each for each in named if _fits(each, id_)), "") or next(iter(named), "")
 
 
-def _author(headers: Part, sender: Person, label: str) -> Person | None:
+def _author(headers: MimePart, sender: Person, label: str) -> Person | None:
     """The author that all headers agree on. A list passes on those that the sender wrote, and adds its own."""
 
     def others(*names: str) -> list[Person]:
@@ -138,7 +138,7 @@ def _names_of(person: Person) -> tuple[str, str]:
     return person.name.lower(), person.address.partition("@")[0]
 
 
-def _is_bulk(headers: Part, domain: str) -> bool:
+def _is_bulk(headers: MimePart, domain: str) -> bool:
     hosts = _HOST.findall(" ".join(map(str, headers.get_all("list-unsubscribe", [])[:5])).lower())
     precedences = {str(each).lower() for each in headers.get_all("precedence", [])}
     return (

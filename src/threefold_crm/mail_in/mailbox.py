@@ -32,10 +32,10 @@ from threefold.kernel.protocols.mail_login import MAILBOX_HINT, rejection, witho
 from threefold.kernel.protocols.oauth import Tokens
 from threefold.kernel.report import log_event
 from threefold_crm.mail_in import filing, parser
-from threefold_crm.mail_in.bounces import Category, Finding
+from threefold_crm.mail_in.bounces import Category, SetAsideReason
 from threefold_crm.mail_in.parser import HEAD_SIZE, MAX_MESSAGE_SIZE, Mail
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.request_context import Change
+from threefold_crm.request_context import RecordChange
 from threefold_crm.sql.database import Database
 
 _TIMEOUT_S: Final = 30.0  # for each read and write of the socket
@@ -86,7 +86,7 @@ class Fetched:
     answered: bool
 
 
-class Folder:
+class ImapFolder:
     """Methods raise Unavailable, with a hint for an administrator."""
 
     def __init__(self, mailbox: Mailbox, timeout_s: float = _TIMEOUT_S) -> None:
@@ -261,7 +261,7 @@ class MailboxReader:
         return self._database.watch.writable and self.allowed()
 
     async def _read_folder(self) -> None:
-        folder = Folder(self._mailbox)
+        folder = ImapFolder(self._mailbox)
         try:
             await asyncio.to_thread(folder.open)
             while self._may_write() and not await self._file_new(folder):
@@ -272,7 +272,7 @@ class MailboxReader:
         finally:
             await asyncio.to_thread(folder.close)
 
-    async def _file_new(self, folder: Folder) -> bool:
+    async def _file_new(self, folder: ImapFolder) -> bool:
         """File the messages after the stored position. Returns False if it has to start again from that position."""
         position = await self._position()
         if position.uid_validity != folder.uid_validity:
@@ -292,7 +292,7 @@ class MailboxReader:
             row = await (await connection.execute(_POSITION, [self._mailbox.name])).fetchone()
         return _Position(**row) if row else _Position()
 
-    async def _start(self, folder: Folder, old: _Position) -> _Position:
+    async def _start(self, folder: ImapFolder, old: _Position) -> _Position:
         """Set the position to the start of a folder that is new, or whose UIDs have changed."""
         since = old.since or (self._clock.now() - timedelta(days=FIRST_DAYS)).date()
         highest = await asyncio.to_thread(folder.highest_uid)
@@ -305,7 +305,7 @@ class MailboxReader:
             raise Unavailable("the mail server has renumbered the messages", hint="the CRM reads the folder again")
         return position
 
-    async def _file(self, folder: Folder, position: _Position, uid: int, erased: Collection[bytes]) -> bool:
+    async def _file(self, folder: ImapFolder, position: _Position, uid: int, erased: Collection[bytes]) -> bool:
         """File one message and move the position to it. Returns False if the stored position has changed."""
         fetched, mail = await self._fetch(folder, uid)
         async with self._database.write(SYSTEM, filing.REASON) as tx:
@@ -317,14 +317,14 @@ class MailboxReader:
                 await filing.file(tx, mail, arrived_at, self._own_addresses, erased)
         return moved.rowcount > 0
 
-    async def _fetch(self, folder: Folder, uid: int) -> tuple[Fetched | None, Mail | None]:
+    async def _fetch(self, folder: ImapFolder, uid: int) -> tuple[Fetched | None, Mail | None]:
         """Fetch and parse a message. One that the server repeatedly fails to send is listed, so that others follow."""
         attempts = self._failed_fetches[1] if self._failed_fetches[0] == uid else 0
         if attempts >= _MAX_FETCH_ATTEMPTS:
             self._failed_fetches = (0, 0)
             fingerprint = hashlib.sha256(f"{self._mailbox.name} {folder.uid_validity} {uid}".encode()).digest()
             reason = f"The mail server does not send the message with UID {uid}. Open it with a mail program."
-            return None, Mail(fingerprint, finding=Finding(Category.UNREADABLE, reason))
+            return None, Mail(fingerprint, finding=SetAsideReason(Category.UNREADABLE, reason))
         try:
             fetched = await asyncio.to_thread(folder.fetch, uid)
         except Unavailable:
@@ -346,7 +346,7 @@ class MailboxReader:
             hint = failure.hint if failure else ""
             await tx.connection.execute(_REPORT, {**self._identity(), "error": error, "hint": hint})
             if error != last_error:
-                tx.changed.add(Change(filing.LIVE_KIND, tx.new_id()))
+                tx.changed.add(RecordChange(filing.LIVE_KIND, tx.new_id()))
         self._reported = (error, now)
 
     def _identity(self) -> dict[str, object]:

@@ -129,7 +129,7 @@ class Budget:
             raise TooComplex(f"it has more than {_LIMITS[unit]:,} {unit}")
 
 
-class Part(Message):
+class MimePart(Message):
     """One part. An attached message is not parsed, so that it keeps its bytes and its parts stay its own."""
 
     depth = 0
@@ -153,9 +153,9 @@ class Part(Message):
         return self._raw_parameter("boundary", "content-type")[0].rstrip() or failobj
 
     @property
-    def children(self) -> list[Part]:
+    def children(self) -> list[MimePart]:
         payload = self.get_payload() if self.is_multipart() else []
-        return [each for each in payload if isinstance(each, Part)]
+        return [each for each in payload if isinstance(each, MimePart)]
 
     @property
     def source(self) -> bytes:
@@ -209,13 +209,13 @@ class _Policy(Compat32):
         return value
 
 
-def read(raw: bytes, budget: Budget) -> Part:
+def read(raw: bytes, budget: Budget) -> MimePart:
     """The tree of parts. Raises TooComplex."""
     budget.spend("lines", max(raw.count(b"\n"), raw.count(b"\r")))
     return _parse(*split(raw), budget)
 
 
-def read_headers(raw: bytes) -> Part:
+def read_headers(raw: bytes) -> MimePart:
     return _parse(split(raw)[0], b"", Budget())
 
 
@@ -250,19 +250,19 @@ def split(raw: bytes) -> tuple[bytes, bytes]:
     return b"".join(repaired), raw[body_start:]
 
 
-def _parse(headers: bytes, body: bytes, budget: Budget) -> Part:
+def _parse(headers: bytes, body: bytes, budget: Budget) -> MimePart:
     budget.spend("parts", -1)  # the message itself
 
-    def new_part(policy: Any) -> Part:
+    def new_part(policy: Any) -> MimePart:
         budget.spend("parts")
-        return Part(policy)
+        return MimePart(policy)
 
     parser = BytesFeedParser(policy=_Policy(message_factory=new_part))
     parser.feed(headers + b"\n")
     for start in range(0, len(body), _BLOCK_SIZE):  # in one piece, the parser needs four bytes for each byte
         parser.feed(body[start : start + _BLOCK_SIZE])
     part = parser.close()
-    if not isinstance(part, Part):
+    if not isinstance(part, MimePart):
         raise TypeError(type(part))
     return part
 
@@ -274,7 +274,7 @@ class Person(NamedTuple):
     address: str
 
 
-def people_in(headers: Part, name: str, label: str) -> tuple[Person, ...]:
+def people_in(headers: MimePart, name: str, label: str) -> tuple[Person, ...]:
     """Each valid address of a header once. Entries are read singly, so that an invalid one does not hide the others."""
     people: dict[str, Person] = {}
     surname = ""  # of "Roth, Hanna <address>" without quotation marks

@@ -12,10 +12,10 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from threefold_crm.mail_in import bodies, bounces, charsets, lists, mime, quotes
-from threefold_crm.mail_in.bodies import Content, File
-from threefold_crm.mail_in.bounces import Bounce, Category, Finding
+from threefold_crm.mail_in.bodies import IncomingFile, MailContent
+from threefold_crm.mail_in.bounces import Bounce, Category, SetAsideReason
 from threefold_crm.mail_in.lists import MailingList
-from threefold_crm.mail_in.mime import Part, Person
+from threefold_crm.mail_in.mime import MimePart, Person
 
 MAX_FILES_SIZE: Final = 25 * 2**20
 MAX_MESSAGE_SIZE: Final = 40 * 2**20  # base64 makes 25 MiB of files a message of 35 MiB
@@ -42,7 +42,7 @@ class Remark:
 
     employee: Person
     text: str
-    files: tuple[File, ...]
+    files: tuple[IncomingFile, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,9 +74,9 @@ class Mail:
     subject: str = ""
     text: str = ""
     quoted: str = ""
-    files: tuple[File, ...] = ()
+    files: tuple[IncomingFile, ...] = ()
     notes: tuple[str, ...] = ()
-    finding: Finding | None = None
+    finding: SetAsideReason | None = None
     bounce: Bounce | None = None
     accepts_receipt: bool = False
     author: Person | None = None
@@ -123,7 +123,7 @@ def from_author(mail: Mail, own_addresses: Collection[str]) -> Mail:
     return replace(mail, sender=address, sender_name=name, subject=subject, notes=(note, *mail.notes))
 
 
-def content_of(raw: bytes, *, to_show: bool = False) -> Content:
+def content_of(raw: bytes, *, to_show: bool = False) -> MailContent:
     """The whole text, the HTML and the files of a message; none if it cannot be read.
 
     ``to_show``: leave out the files that can hold no text, picture or message.
@@ -133,15 +133,20 @@ def content_of(raw: bytes, *, to_show: bool = False) -> Content:
     try:
         return bodies.content_of(mime.read(raw, budget), budget, to_show=to_show)
     except Exception:  # noqa: BLE001 - as in `parse`
-        return Content()
+        return MailContent()
 
 
 def with_text(
-    mail: Mail, text: str, quoted: str, files: Sequence[File], whole: str = "", max_length: int = MAX_TEXT_LENGTH
+    mail: Mail,
+    text: str,
+    quoted: str,
+    files: Sequence[IncomingFile],
+    whole: str = "",
+    max_length: int = MAX_TEXT_LENGTH,
 ) -> Mail:
     """The message with these texts and files. If a text is too long, a further file has the ``whole`` text."""
     if len(text) > max_length or len(quoted) > _MAX_QUOTED_LENGTH:
-        files = [File(_WHOLE_TEXT, "text/plain", (whole or text).encode()[:MAX_FILES_SIZE]), *files]
+        files = [IncomingFile(_WHOLE_TEXT, "text/plain", (whole or text).encode()[:MAX_FILES_SIZE]), *files]
     text, quoted = _shortened(text, max_length), _shortened(quoted, _MAX_QUOTED_LENGTH)
     return replace(mail, text=text, quoted=quoted, files=tuple(files))
 
@@ -184,7 +189,7 @@ def headers_of(raw: bytes) -> Mail:
     )
 
 
-def _fingerprint(headers: Part, body: bytes) -> bytes:
+def _fingerprint(headers: MimePart, body: bytes) -> bytes:
     """A hash of what the author wrote. Headers that servers add differ between two deliveries, and so do line ends.
 
     Without Message-ID and Date, only the Received headers tell two messages with the same words apart.
@@ -198,7 +203,7 @@ def _fingerprint(headers: Part, body: bytes) -> bytes:
     return digest.digest()
 
 
-def _author(text: str, files: list[File]) -> Person | None:
+def _author(text: str, files: list[IncomingFile]) -> Person | None:
     """The sender of a forwarded message, which is the text or an attachment."""
     attached = (mime.read_headers(each.data) for each in files if each.media_type == "message/rfc822")
     line, header = quotes.forwarded_author(text), next((each.header("from") for each in attached), "")
@@ -232,7 +237,7 @@ def _with_content(mail: Mail) -> Mail:
     return _too_large(mail, len(mail.raw)) if is_too_large else mail
 
 
-def _addresses(mail: Mail, content: Content) -> tuple[str, ...]:
+def _addresses(mail: Mail, content: MailContent) -> tuple[str, ...]:
     """The addresses in the headers and the texts of a message, and in the headers of the messages attached to it."""
     sources = [mail.raw, *(each.data for each in content.files if each.media_type.startswith("message/"))]
     headers = (mime.split(each)[0].decode("latin-1") for each in sources)
@@ -251,9 +256,9 @@ def _one_line(text: str) -> str:
 
 def _unreadable(mail: Mail, reason: str) -> Mail:
     """The message with its source as its only file."""
-    files = (File("message.eml", "message/rfc822", mail.raw),) if 0 < len(mail.raw) <= MAX_FILES_SIZE else ()
-    finding = Finding(Category.UNREADABLE, reason)
-    mail = replace(mail, addresses=_addresses(mail, Content(texts=[mail.raw[:HEAD_SIZE].decode("latin-1")])))
+    files = (IncomingFile("message.eml", "message/rfc822", mail.raw),) if 0 < len(mail.raw) <= MAX_FILES_SIZE else ()
+    finding = SetAsideReason(Category.UNREADABLE, reason)
+    mail = replace(mail, addresses=_addresses(mail, MailContent(texts=[mail.raw[:HEAD_SIZE].decode("latin-1")])))
     return replace(mail, subject=_one_line(mail.subject), files=files, notes=(reason,), finding=finding)
 
 
@@ -263,5 +268,5 @@ def _too_large(mail: Mail, size: int) -> Mail:
         "The files were not kept. Open the message in the mailbox, or ask the sender for a link."
     )
     return replace(
-        mail, raw=mail.raw[:HEAD_SIZE], files=(), has_html=False, finding=Finding(Category.TOO_LARGE, reason)
+        mail, raw=mail.raw[:HEAD_SIZE], files=(), has_html=False, finding=SetAsideReason(Category.TOO_LARGE, reason)
     )

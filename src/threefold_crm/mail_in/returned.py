@@ -11,7 +11,7 @@ from datetime import UTC, timedelta
 from email.utils import parsedate_to_datetime
 from typing import Final
 
-from threefold_crm.mail_in.bounces import Bounce, Category, Finding
+from threefold_crm.mail_in.bounces import Bounce, Category, SetAsideReason
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.mail_out import compose, identifiers, outreach_mail, queue, refusals, transitions
 from threefold_crm.mail_out.threads import CaseKey
@@ -24,7 +24,7 @@ _OPENING_LENGTH: Final = 300  # of a bounce's text; the returned message may fol
 
 _WITH_TOKEN: Final = re.compile(rf"unsubscribe ({outreach_mail.OPT_OUT_TOKEN.pattern})")
 _REQUEST: Final = re.compile(r"\W*(please\W+)?(unsubscribe( me)?|opt[- ]?out|stop)(\W+please)?\W*", re.IGNORECASE)
-_OPTED_OUT: Final = Finding(Category.OPT_OUT, "The sender opted out. The contact is now marked Do not contact.")
+_OPTED_OUT: Final = SetAsideReason(Category.OPT_OUT, "The sender opted out. The contact is now marked Do not contact.")
 
 
 async def returned_message_id(connection: Connection, bounce: Bounce) -> str:
@@ -45,7 +45,7 @@ async def returned_message_id(connection: Connection, bounce: Bounce) -> str:
 async def record_bounce(tx: Tx, bounce: Bounce, text: str) -> None:
     """Fail the message, or queue it again if it came back for a limit of the account. ``text``: of the bounce."""
     returned = await returned_message_id(tx.connection, bounce)
-    opening = "" if refusals.cause_of(bounce.reason) is refusals.Cause.MESSAGE else text[:_OPENING_LENGTH]
+    opening = "" if refusals.cause_of(bounce.reason) is refusals.RefusalCause.MESSAGE else text[:_OPENING_LENGTH]
     limit = next(filter(refusals.is_own_limit, (bounce.reason, *opening.split("\n\n"))), None)
     own = identifiers.parse_own(returned)
     words = refusals.without_recipient(limit or "", bounce.recipient)
@@ -76,7 +76,7 @@ _SENT_TO: Final = """
 """
 
 
-async def take_opt_out(tx: Tx, mail: Mail) -> Finding | None:
+async def take_opt_out(tx: Tx, mail: Mail) -> SetAsideReason | None:
     """Record an opt-out by the header List-Unsubscribe, or by a reply that begins with the line "unsubscribe".
 
     A reply with further text may hold a question. It has no finding, so that it also becomes an issue.

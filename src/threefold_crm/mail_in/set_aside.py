@@ -10,7 +10,7 @@ from typing import Final
 from uuid import UUID
 
 from threefold_crm.mail_in import accepted_lists, addressing, filing, parser, senders
-from threefold_crm.mail_in.bounces import Category, Finding
+from threefold_crm.mail_in.bounces import Category, SetAsideReason
 from threefold_crm.mail_in.filing import Filed
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model import permissions
@@ -18,7 +18,7 @@ from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox
 from threefold_crm.records import service as records
-from threefold_crm.request_context import Change, Row, Tx
+from threefold_crm.request_context import RecordChange, Row, Tx
 
 KEPT_AFTER_DISMISSAL: Final = timedelta(days=30)
 MAX_FILED_AT_ONCE: Final = 50
@@ -134,7 +134,7 @@ async def dismiss(tx: Tx, ids: list[UUID]) -> int:
     permissions.check(tx.actor, permissions.Permission.WORK, "queries")
     rows = await (await tx.connection.execute(_DISMISS, [ids])).fetchall()
     await tx.connection.execute(_DROP_SOURCES, [KEPT_AFTER_DISMISSAL])
-    tx.changed.update(Change(filing.LIVE_KIND, row["id"]) for row in rows)
+    tx.changed.update(RecordChange(filing.LIVE_KIND, row["id"]) for row in rows)
     return len(rows)
 
 
@@ -159,7 +159,7 @@ def _as_personal(mail: Mail, row: Row) -> Mail:
     if mail.author and mail.author.address == row["sender"]:  # a rule forwarded it
         mail = parser.from_author(mail, [mail.sender])
     if row["category"] == Category.TOO_LARGE:
-        finding = Finding(Category.TOO_LARGE, row["reason"])
+        finding = SetAsideReason(Category.TOO_LARGE, row["reason"])
         mail = replace(mail, files=(), notes=(row["reason"],), has_html=False, finding=finding)
     is_by_list = mail.via is not None and mail.via.author is not None
     if (row["category"] == Category.LOOP and not is_by_list) or (

@@ -62,7 +62,7 @@ class Identity:
 
 
 @dataclass(frozen=True, slots=True)
-class File:
+class OutgoingFile:
     name: str
     media_type: str
     content: bytes
@@ -75,7 +75,7 @@ class Composed:
     content: bytes
 
 
-def compose(mail: Mapping[str, Any], files: Sequence[File], identity: Identity) -> Composed:
+def compose(mail: Mapping[str, Any], files: Sequence[OutgoingFile], identity: Identity) -> Composed:
     """Build the bytes of a queued message, and return them with its recipient and its Message-ID.
 
     ``mail`` is a row of crm.outgoing_mail, as `transitions.lease` returns it. Raises BadInput if its address cannot be

@@ -15,7 +15,7 @@ from threefold_crm.mail_out import outreach_mail, refusals
 from threefold_crm.mail_out.compose import spellings
 from threefold_crm.mail_out.queue import LIVE_KIND
 from threefold_crm.model.errors import Conflict
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 MAX_COPIES: Final = 20
 OPTED_OUT: Final = "this address has opted out"
@@ -101,7 +101,7 @@ def _as_known(address: str, known: dict[str, bool]) -> str:
 async def _store(tx: Tx, case: Row, addresses: dict[str, bool]) -> None:
     if addresses:
         await tx.connection.execute(_STORE, [case["id"], case["contact_id"], [*addresses], [*addresses.values()]])
-        tx.changed.add(Change(LIVE_KIND, case["id"]))
+        tx.changed.add(RecordChange(LIVE_KIND, case["id"]))
 
 
 _OF_CASE: Final = """

@@ -24,7 +24,7 @@ from threefold.kernel.errors import Unavailable
 from threefold_crm.mail_out import refusals
 from threefold_crm.model import opt_outs
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql.database import Database
 
 _LOCK_KEY: Final = 0x7EF042  # arbitrary; unique among the advisory locks of this database
@@ -84,7 +84,7 @@ async def record_sent(tx: Tx, mail: UUID) -> None:
     if row is not None:
         person = await lock_person(tx, row["contact_id"])
         if (await tx.connection.execute(_HISTORY, {"mail": mail, "person": person["id"]})).rowcount:
-            tx.changed.add(Change("interactions", mail, person["id"]))
+            tx.changed.add(RecordChange("interactions", mail, person["id"]))
         await end_attempt(tx, mail)
 
 
@@ -200,7 +200,7 @@ async def record_opt_out(tx: Tx, mail: Row) -> None:
     person = await lock_person(tx, mail["contact_id"])
     values = {"person": person["id"], "contact": mail["contact_id"], "address": mail["to_address"]}
     cursor = await tx.connection.execute(_OPT_OUT, values | {"source": opt_outs.CUSTOMER})
-    tx.changed.update(Change("contacts", row["id"], row["id"]) for row in await cursor.fetchall())
+    tx.changed.update(RecordChange("contacts", row["id"], row["id"]) for row in await cursor.fetchall())
 
 
 _OPT_OUT: Final = """

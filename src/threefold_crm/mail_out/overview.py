@@ -12,7 +12,7 @@ from threefold_crm.mail_out import copies, recipients, refusals
 from threefold_crm.mail_out.queue import LIVE_KIND
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.list_query import PagePosition, cut, page_request
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 STATES: Final = ("waiting", "sent", "failed")  # the filters of the list
 MAX_COUNTED: Final = 1000
@@ -90,7 +90,7 @@ async def _requeue(tx: Tx, mail: Row, recipient: Row) -> None:
     await tx.connection.execute(
         _REQUEUE, recipient | {"lifetime": refusals.lifetime(mail["purpose"]), "id": mail["id"]}
     )
-    tx.changed.add(Change(LIVE_KIND, mail["id"]))
+    tx.changed.add(RecordChange(LIVE_KIND, mail["id"]))
 
 
 async def cancel(tx: Tx, mail: UUID) -> None:
@@ -102,7 +102,7 @@ async def cancel(tx: Tx, mail: UUID) -> None:
     )
     if not cursor.rowcount:
         raise Conflict("this message can no longer be cancelled", hint="reload the page to see its state")
-    tx.changed.add(Change(LIVE_KIND, mail))
+    tx.changed.add(RecordChange(LIVE_KIND, mail))
 
 
 _COUNTS: Final = """

@@ -8,7 +8,7 @@ from uuid import UUID
 
 from threefold_crm.mail_out import identifiers, outreach_mail, refusals, threads
 from threefold_crm.mail_out.threads import CaseKey
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 LIVE_KIND: Final = "mail"  # the kind of the live events about outgoing mail
 MAX_ERROR: Final = 500
@@ -52,7 +52,7 @@ async def enqueue(tx: Tx, letter: Letter) -> UUID:
     if letter.outreach_id is not None:
         values["link"] = outreach_mail.new_opt_out_link(id_)
     await tx.connection.execute(_INSERT, values)
-    tx.changed.add(Change(LIVE_KIND, id_))
+    tx.changed.add(RecordChange(LIVE_KIND, id_))
     return id_
 
 
@@ -107,7 +107,7 @@ async def mark_bounced(tx: Tx, message_id: str, reason: str) -> bool:
         " WHERE id = %s AND resends = %s AND state <> 'cancelled'",
         [" ".join(reason.split())[:MAX_ERROR] or "the message was returned", *own],
     )
-    tx.changed.add(Change(LIVE_KIND, own[0]))
+    tx.changed.add(RecordChange(LIVE_KIND, own[0]))
     return await threads.is_own(tx.connection, message_id)
 
 

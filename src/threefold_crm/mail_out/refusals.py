@@ -82,7 +82,7 @@ class Result(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class SendingOutcome:
     result: Result
     reason: str = ""
     reply: str = ""  # of the mail server, to the recipient or the message
@@ -106,12 +106,12 @@ def retry_delay(attempts: int, chance: float) -> timedelta:
     return timedelta(seconds=min(_FIRST_RETRY_S * 2 ** min(attempts - 1, 10), _MAX_RETRY_S) * (0.75 + chance / 4))
 
 
-def outcome_of_reply(code: int, text: str) -> Outcome:
+def outcome_of_reply(code: int, text: str) -> SendingOutcome:
     """The meaning of a mail server's reply to a recipient or to a message."""
     reply = " ".join([str(code), *printable(text).split()])
     if 200 <= code < 300:
-        return Outcome(Result.ACCEPTED, reply=reply)
-    return Outcome(
+        return SendingOutcome(Result.ACCEPTED, reply=reply)
+    return SendingOutcome(
         Result.REJECTED if 500 <= code < 600 else Result.DEFERRED, f"the mail server answered {reply}", reply
     )
 
@@ -150,7 +150,7 @@ def delivery_text(mail: Mapping[str, Any], server: Mapping[str, Any]) -> Deliver
     return DeliveryText("Waiting to be sent", "blue")
 
 
-class Cause(Enum):
+class RefusalCause(Enum):
     LIMIT = auto()  # of the account; it ends by itself
     BLOCKED = auto()  # the account may not send
     MESSAGE = auto()  # the recipient or the content
@@ -164,22 +164,22 @@ def is_own_limit(text: str) -> bool:
 
 def is_unknown_address(reply: str) -> bool:
     """Whether a refusal or a bounce says that the recipient's address does not exist."""
-    return cause_of(reply) is Cause.MESSAGE and bool(_NO_SUCH_ADDRESS.search(_plain(reply)))
+    return cause_of(reply) is RefusalCause.MESSAGE and bool(_NO_SUCH_ADDRESS.search(_plain(reply)))
 
 
-def cause_of(reply: str, recipient: str = "") -> Cause:
+def cause_of(reply: str, recipient: str = "") -> RefusalCause:
     text = _plain(reply)
     names_recipient = bool(recipient) and recipient.lower() in reply.lower()
     about_sender = _SENDER.search(text)
     if _OWN_LIMIT.search(text):
-        return Cause.LIMIT
+        return RefusalCause.LIMIT
     if not about_sender and (_MESSAGE.search(text) or (names_recipient and "verified" in text)):
-        return Cause.MESSAGE
+        return RefusalCause.MESSAGE
     if _LIMIT.search(text):
-        return Cause.LIMIT
+        return RefusalCause.LIMIT
     if about_sender or _BLOCKED.search(text):
-        return Cause.BLOCKED
-    return Cause.MESSAGE if names_recipient and ".7." not in text else Cause.UNKNOWN  # X.7.X: a policy
+        return RefusalCause.BLOCKED
+    return RefusalCause.MESSAGE if names_recipient and ".7." not in text else RefusalCause.UNKNOWN  # X.7.X: a policy
 
 
 def without_recipient(text: str, recipient: str) -> str:
@@ -204,18 +204,18 @@ class Judge:
         self._account_works = True
         self._refused.clear()
 
-    def review(self, outcome: Outcome, recipient: str, *, was_held: bool) -> Outcome:
+    def review(self, outcome: SendingOutcome, recipient: str, *, was_held: bool) -> SendingOutcome:
         """The outcome of a failed attempt, as HELD if it concerns the account. ``was_held``: so was the last one."""
         cause = cause_of(outcome.reply, recipient)
-        if not outcome.reply or cause is Cause.MESSAGE:
+        if not outcome.reply or cause is RefusalCause.MESSAGE:
             return outcome
         account_works, self._account_works = self._account_works, False
         if was_held and account_works:  # refused before and after a message that passed
-            return replace(outcome, result=Result.DEFERRED) if cause is Cause.LIMIT else outcome
+            return replace(outcome, result=Result.DEFERRED) if cause is RefusalCause.LIMIT else outcome
         words = [word for word in _plain(outcome.reply).split() if word.strip(".,:;").isalpha()]
         if words != self._words:
             self._words, self._refused = words, set()
         self._refused.add(recipient)
-        if cause is Cause.UNKNOWN and not was_held and len(self._refused) < _MIN_RECIPIENTS:
+        if cause is RefusalCause.UNKNOWN and not was_held and len(self._refused) < _MIN_RECIPIENTS:
             return outcome
         return replace(outcome, result=Result.HELD)

@@ -10,8 +10,8 @@ One attempt has these steps:
 
 A failure before step 3 cannot cause a duplicate. If a sender stops during step 3, the outcome is unknown: another
 sender takes the claim over and repeats the message under the same Message-ID. It does so only after it has seen no
-heartbeat for `Timing.takeover_s`, while the database took writes all the time. So after a fail-over, every running
-sender first has the time to record its answer.
+heartbeat for `SenderTiming.takeover_s`, while the database took writes all the time. So after a fail-over, every
+running sender first has the time to record its answer.
 
 After a refusal of the account (refusals.py), a sender tries one message after each pause, until one is accepted.
 
@@ -35,7 +35,7 @@ from threefold.kernel.report import log_event
 from threefold_crm.mail_out import limits, refusals, transitions
 from threefold_crm.mail_out.compose import Composed, Identity, compose
 from threefold_crm.mail_out.journal import Accepted, SentJournal
-from threefold_crm.mail_out.refusals import Outcome, Result
+from threefold_crm.mail_out.refusals import Result, SendingOutcome
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Row, Tx
@@ -52,7 +52,7 @@ _T = TypeVar("_T")
 
 
 @dataclass(frozen=True, slots=True)
-class Timing:
+class SenderTiming:
     poll_s: float = 1.0
     heartbeat_s: float = 5.0
     takeover_s: float = 30.0
@@ -90,7 +90,7 @@ class MailSender:
         server: SmtpServer,
         identity: Identity,
         journal: SentJournal,
-        timing: Timing | None = None,
+        timing: SenderTiming | None = None,
         *,
         outreach: bool = False,
         allowed: Callable[[], bool] = lambda: True,
@@ -106,7 +106,7 @@ class MailSender:
         self._server = server
         self._identity = identity
         self._journal = journal
-        self._timing = timing or Timing()
+        self._timing = timing or SenderTiming()
         self._unrecorded: list[Callable[[Tx], Awaitable[None]]] = []  # failed attempts
         self._first_seen: dict[str, float] = {}  # of the claims of other senders, each with its heartbeat
         self._server_failures = 0
@@ -196,7 +196,7 @@ class MailSender:
         except ServerFailed as failure:
             error = refusals.printable(str(failure))[:_MAX_SERVER_ERROR]
             self._pause(error, _MAX_RECONNECT_PAUSE_S)
-            if refusals.cause_of(error) is refusals.Cause.LIMIT:
+            if refusals.cause_of(error) is refusals.RefusalCause.LIMIT:
                 await self._write(partial(transitions.pause_queue, error=error))
             elif error != work["error"]:
                 await self._set_error(error)
@@ -235,7 +235,7 @@ class MailSender:
         """Try to send one message, and note the outcome for `_record_outcomes`. Returns whether it was accepted."""
         claim = UUID(self._clock.new_id())
         message = await self._compose(mail)
-        if isinstance(message, Outcome):
+        if isinstance(message, SendingOutcome):
             return self._note(mail, claim, message)
         if (refusal := await session.transfer(self._identity.address, message)) is not None:
             return self._note(mail, claim, refusal)
@@ -245,17 +245,17 @@ class MailSender:
             ):
                 return False
         except Unavailable:  # the claim may be committed; the dot is not sent
-            self._note(mail, claim, Outcome(Result.DEFERRED, "the database was unavailable"), pause=timedelta(0))
+            self._note(mail, claim, SendingOutcome(Result.DEFERRED, "the database was unavailable"), pause=timedelta(0))
             raise
         return await self._finish(session, mail, claim)
 
-    async def _compose(self, mail: Row) -> Composed | Outcome:
+    async def _compose(self, mail: Row) -> Composed | SendingOutcome:
         async with self._database.read() as connection:
             files = await transitions.files_of(connection, mail)
         try:
             return await asyncio.to_thread(compose, mail, files, self._identity)
         except BadInput as error:
-            return Outcome(Result.REJECTED, error.message)
+            return SendingOutcome(Result.REJECTED, error.message)
 
     async def _finish(self, session: SmtpSession, mail: Row, claim: UUID) -> bool:
         """Send the dot. A process that is told to stop still waits briefly for the answer."""
@@ -282,7 +282,7 @@ class MailSender:
             with suppress(Unavailable):
                 await self._write(partial(transitions.heartbeat, claim_id=claim))
 
-    def _note(self, mail: Row, claim: UUID, outcome: Outcome, pause: timedelta | None = None) -> bool:
+    def _note(self, mail: Row, claim: UUID, outcome: SendingOutcome, pause: timedelta | None = None) -> bool:
         if outcome.result is Result.ACCEPTED:
             self._journal.add((mail["id"], mail["resends"]))
             self._replies[mail["id"], mail["resends"]] = outcome.reply

@@ -23,7 +23,7 @@ from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols.mail_login import LoginRejected, rejection, with_hint
 from threefold.kernel.protocols.oauth import Tokens
 from threefold_crm.mail_out.compose import Composed
-from threefold_crm.mail_out.refusals import Outcome, Result, outcome_of_reply
+from threefold_crm.mail_out.refusals import Result, SendingOutcome, outcome_of_reply
 
 _COMMAND_TIMEOUT_S: Final = 60.0
 _ANSWER_TIMEOUT_S: Final = 600.0  # RFC 5321, 4.5.3.2.6: a shorter wait causes duplicates
@@ -85,10 +85,10 @@ class SmtpSession:
             self.abort()
             raise ServerFailed(f"cannot use the mail server {server.host}:{server.port}: {_reason(error)}") from None
 
-    async def transfer(self, sender: str, message: Composed) -> Outcome | None:
+    async def transfer(self, sender: str, message: Composed) -> SendingOutcome | None:
         """Send everything but the final dot. None: `finish` or `abort` must follow."""
         if (refusal := self._unsupported(message)) is not None:
-            return Outcome(Result.REJECTED, refusal)
+            return SendingOutcome(Result.REJECTED, refusal)
         try:
             await self._envelope(sender, message)
             reply = await self._client.execute_command(b"DATA")
@@ -98,20 +98,22 @@ class SmtpSession:
         except aiosmtplib.SMTPResponseException as error:
             about_sender = isinstance(error, aiosmtplib.SMTPSenderRefused) and error.code != _TOO_LARGE
             if about_sender or error.code == _LOGIN_REQUIRED:
-                return Outcome(Result.HELD, f"the mail server does not take mail from {sender}: {_reason(error)}")
+                return SendingOutcome(
+                    Result.HELD, f"the mail server does not take mail from {sender}: {_reason(error)}"
+                )
             return outcome_of_reply(max(error.code, 400), error.message)
         except _FAILURES as error:
-            return Outcome(Result.DEFERRED, f"the connection to the mail server broke: {_reason(error)}")
+            return SendingOutcome(Result.DEFERRED, f"the connection to the mail server broke: {_reason(error)}")
         return None
 
-    async def finish(self) -> Outcome:
+    async def finish(self) -> SendingOutcome:
         """Send the final dot, and wait for the server's answer."""
         if not self._client.is_connected:
-            return Outcome(Result.DEFERRED, "the mail server closed the connection")
+            return SendingOutcome(Result.DEFERRED, "the mail server closed the connection")
         try:
             reply = await self._client.execute_command(b".", timeout=_ANSWER_TIMEOUT_S)
         except _FAILURES as error:
-            return Outcome(Result.UNKNOWN, f"the mail server did not confirm the message: {_reason(error)}")
+            return SendingOutcome(Result.UNKNOWN, f"the mail server did not confirm the message: {_reason(error)}")
         return outcome_of_reply(reply.code, reply.message)
 
     def abort(self) -> None:

@@ -9,11 +9,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from threefold_crm.mail_out import outreach_mail, recipients, refusals
-from threefold_crm.mail_out.compose import File
+from threefold_crm.mail_out.compose import OutgoingFile
 from threefold_crm.mail_out.journal import Accepted
 from threefold_crm.mail_out.limits import Limits
 from threefold_crm.mail_out.queue import LIVE_KIND, MAX_ERROR
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 _PIECE_BYTES: Final = 256 * 1024  # libpq keeps a buffer of the largest row for as long as the connection lives
 _NOTIFICATION_RETENTION: Final = timedelta(days=30)
@@ -33,7 +33,7 @@ async def pending_work(connection: Connection, *, outreach: bool = False) -> Row
 
 async def set_server_state(tx: Tx, *, configured: bool, error: str) -> None:
     await tx.connection.execute(_SERVER_STATE, {"configured": configured, "error": error})
-    tx.changed.add(Change(LIVE_KIND, UUID(int=0)))
+    tx.changed.add(RecordChange(LIVE_KIND, UUID(int=0)))
 
 
 async def set_limits(tx: Tx, limits: Limits) -> None:
@@ -42,7 +42,7 @@ async def set_limits(tx: Tx, limits: Limits) -> None:
 
 async def pause_queue(tx: Tx, error: str) -> None:
     """Show a refusal of the account. If it may end by itself, the waiting messages do not expire meanwhile."""
-    if refusals.cause_of(error) is not refusals.Cause.BLOCKED:
+    if refusals.cause_of(error) is not refusals.RefusalCause.BLOCKED:
         await tx.connection.execute(_PROLONG, [_MAX_WAIT_FOR_LIMIT])
     await set_server_state(tx, configured=True, error=error)
 
@@ -82,12 +82,14 @@ async def lease(tx: Tx, duration: timedelta, *, outreach: bool = False, paused: 
     return None
 
 
-async def files_of(connection: Connection, mail: Row) -> list[File]:
+async def files_of(connection: Connection, mail: Row) -> list[OutgoingFile]:
     if mail["interaction_id"] is None:
         return []
     cursor = await connection.execute(_FILES, {"answer": mail["interaction_id"], "piece": _PIECE_BYTES}, binary=True)
     files = groupby(await cursor.fetchall(), itemgetter("id", "name", "media_type"))
-    return [File(name, media_type, b"".join(row["piece"] for row in rows)) for (_, name, media_type), rows in files]
+    return [
+        OutgoingFile(name, media_type, b"".join(row["piece"] for row in rows)) for (_, name, media_type), rows in files
+    ]
 
 
 async def claim(tx: Tx, mail: Row, claim_id: UUID, message_id: str) -> bool:
@@ -120,7 +122,7 @@ async def record_sent(tx: Tx, accepted: Accepted, reply: str = "") -> None:
     await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1], "reply": reply[:MAX_ERROR]})
 
 
-async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: refusals.Outcome, pause: timedelta) -> None:
+async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: refusals.SendingOutcome, pause: timedelta) -> None:
     """Record an attempt that failed before or after its claim. It has no effect if another attempt came later."""
     values = {name: mail[name] for name in ("id", "attempts", "resends")}
     values |= {"claim": claim_id, "pause": pause, "error": refusals.printable(outcome.reason)[:MAX_ERROR]}
@@ -162,7 +164,7 @@ async def _revise(tx: Tx, mail: Row) -> bool:
 
 async def _change(tx: Tx, statement: str, values: dict[str, Any]) -> bool:
     rows = await (await tx.connection.execute(statement.encode(), values)).fetchall()
-    tx.changed.update(Change(LIVE_KIND, row["id"]) for row in rows)
+    tx.changed.update(RecordChange(LIVE_KIND, row["id"]) for row in rows)
     return bool(rows)
 
 

@@ -23,7 +23,7 @@ from threefold_crm.model.record_types import CASES, CUSTOMER_READABLE, RECORD_TY
 SEAT_NAME: Final = "Extra seat"  # followed by its number: the name of a login for a partner's agent
 
 
-class Role(StrEnum):
+class UserRole(StrEnum):
     """What a user may do. A customer sees only the records of its own contact."""
 
     ADMINISTRATOR = "administrator"
@@ -38,7 +38,7 @@ class Actor:
     ``contact``: the customer's own contact, set only for the role CUSTOMER.
     """
 
-    role: Role
+    role: UserRole
     user: UUID | None = None
     device: UUID | None = None
     contact: UUID | None = None
@@ -46,7 +46,7 @@ class Actor:
 
     @property
     def is_customer(self) -> bool:
-        return self.role is Role.CUSTOMER
+        return self.role is UserRole.CUSTOMER
 
     @property
     def public_name(self) -> str:
@@ -55,10 +55,10 @@ class Actor:
 
     @property
     def is_administrator(self) -> bool:
-        return self.role is Role.ADMINISTRATOR
+        return self.role is UserRole.ADMINISTRATOR
 
 
-SYSTEM = Actor(Role.ADMINISTRATOR)
+SYSTEM = Actor(UserRole.ADMINISTRATOR)
 
 
 class Permission(StrEnum):
@@ -129,11 +129,11 @@ GENERAL_PERMISSIONS: Final = frozenset(
 CUSTOMER_GENERAL_PERMISSIONS: Final = frozenset({Permission.SELF, Permission.SEARCH, Permission.ATTACH})
 
 
-def access_for(role: Role, operation: Permission, kind: str = "") -> Access:
+def access_for(role: UserRole, operation: Permission, kind: str = "") -> Access:
     """Whether a role may do an operation. ``kind``: the record type; empty if the operation has none."""
-    if role is Role.ADMINISTRATOR:
+    if role is UserRole.ADMINISTRATOR:
         return Access.ALLOWED
-    if role is Role.EMPLOYEE:
+    if role is UserRole.EMPLOYEE:
         forbidden = operation in FOR_ADMINISTRATORS or (
             operation in WRITING and kind != "" and RECORD_TYPES[kind].administrators_only
         )

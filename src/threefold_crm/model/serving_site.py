@@ -41,7 +41,7 @@ class WaitCause(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class MassChange:
+class MassChangeNotice:
     """An alert of `threefold records watch`."""
 
     id: str
@@ -50,7 +50,7 @@ class MassChange:
 
 
 @dataclass(frozen=True, slots=True)
-class Alert:
+class BellAlert:
     """A fault or a mass change in the bell. ``at``: when the mass change was committed."""
 
     id: str
@@ -73,16 +73,18 @@ class ProtectionState:
     faults: tuple[StatusReason, ...] = ()
     waiting: WaitCause | None = None
     drills: DrillVerdict | None = None
-    mass_changes: tuple[MassChange, ...] = ()
+    mass_changes: tuple[MassChangeNotice, ...] = ()
     likely_cause: WaitCause = WaitCause.OTHER
 
     @property
-    def alerts(self) -> tuple[Alert, ...]:
+    def alerts(self) -> tuple[BellAlert, ...]:
         """What the bell shows to administrators."""
         of_drills = (self.drills or DrillVerdict()).faults
-        faults = [Alert(each.text, self.words, each.text, each.hint) for each in self.faults if each not in of_drills]
-        changes = [Alert(each.id, "Mass change", each.summary, at=each.at) for each in self.mass_changes]
-        drills = [Alert(each.text, "Drill", each.text, each.hint) for each in of_drills]
+        faults = [
+            BellAlert(each.text, self.words, each.text, each.hint) for each in self.faults if each not in of_drills
+        ]
+        changes = [BellAlert(each.id, "Mass change", each.summary, at=each.at) for each in self.mass_changes]
+        drills = [BellAlert(each.text, "Drill", each.text, each.hint) for each in of_drills]
         return (*faults, *changes, *drills)
 
     @property

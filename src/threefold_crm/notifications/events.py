@@ -21,7 +21,7 @@ from psycopg import sql
 from threefold_crm.model.record_types import CASES
 from threefold_crm.notifications import event_types, inbox, unread
 from threefold_crm.notifications.inbox import Notice, notify
-from threefold_crm.request_context import Change, Row, Tx
+from threefold_crm.request_context import RecordChange, Row, Tx
 
 _AT: Final = re.compile(r"(?<![\w@/])@(?=\w)")
 _GOES_ON: Final = re.compile(r"\w|[-.@]\w")  # the text has a longer name, a domain or an address
@@ -126,7 +126,7 @@ async def _message_added(tx: Tx, message: Row) -> None:
         return
     from_customer = message["direction"] == "in"
     case = await unread.count_message(tx, kind, record, replied=None if message["internal"] else from_customer)
-    tx.changed.add(Change(_ACTIVITY, record))
+    tx.changed.add(RecordChange(_ACTIVITY, record))
     event = event_types.NOTE if message["internal"] else event_types.CUSTOMER if from_customer else event_types.ANSWER
     users = _followers(case)
     if from_customer and case["assignee_id"] is None:

@@ -23,7 +23,7 @@ from threefold_crm.mail_out import queue
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels, EventType, headline, link
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 _FOOTER: Final = "You can choose which e-mails you receive on the page Notification settings."
 
@@ -97,7 +97,7 @@ async def _deliver(tx: Tx, notice: Notice, count: int, users: Iterable[UUID]) ->
     }
     for row in await (await tx.connection.execute(_INSERT, params)).fetchall():
         if row["on_page"]:
-            tx.changed.add(Change(NOTIFICATIONS, row["user_id"]))
+            tx.changed.add(RecordChange(NOTIFICATIONS, row["user_id"]))
         if row["by_mail"]:
             await queue.enqueue(tx, _letter(await for_mail(tx.connection, row["id"])))
 
@@ -179,7 +179,7 @@ async def mark_all_read(tx: Tx, newest_shown: UUID) -> None:
 async def _mark(tx: Tx, statement: str, which: object) -> None:
     cursor = await tx.connection.execute(statement.encode(), {"user": tx.actor.user, "which": which})
     if cursor.rowcount and tx.actor.user is not None:
-        tx.changed.add(Change(NOTIFICATIONS, tx.actor.user))
+        tx.changed.add(RecordChange(NOTIFICATIONS, tx.actor.user))
 
 
 async def expire(tx: Tx) -> None:

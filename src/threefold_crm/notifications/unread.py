@@ -20,7 +20,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.datalog.change_hub import READS
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql import repository
 
 ENDED: Final = ("answered", "closed", "done", "cancelled")  # the states of case_states.ENDED
@@ -28,7 +28,7 @@ CASE_COLUMN: Final = {"queries": "query_id", "requests": "request_id"}  # of int
 
 
 @dataclass(frozen=True, slots=True)
-class Marks:
+class CaseMarks:
     """The cases of a list that are unread, and those in which the customer waits for an answer."""
 
     unread: frozenset[UUID] = frozenset()
@@ -36,7 +36,7 @@ class Marks:
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ReadPosition:
     """What the page of a case reports as read. ``pending``: there is something to report."""
 
     seen: int
@@ -67,11 +67,11 @@ async def note_status(tx: Tx, kind: str, id_: UUID, old: str, new: str) -> None:
         await tx.connection.execute(_SET_OPEN, [id_, kind, new not in ENDED])
 
 
-async def reading(connection: Connection, actor: Actor, id_: UUID) -> Reading:
+async def reading(connection: Connection, actor: Actor, id_: UUID) -> ReadPosition:
     """The state of a case for its page. Call it before reading the messages that the page shows."""
     cursor = await connection.execute(_statement(_READING, CASES[0]), {"id": id_, "user": actor.user})
     row = (await cursor.fetchall())[0]
-    return Reading(row["seen"], row["notifications"], bool(row["unread"] or row["notifications"]))
+    return ReadPosition(row["seen"], row["notifications"], bool(row["unread"] or row["notifications"]))
 
 
 async def mark_read(tx: Tx, id_: UUID, seen: int) -> None:
@@ -91,17 +91,17 @@ async def mark_unread(tx: Tx, kind: str, id_: UUID) -> None:
 
 def _reload_lists(tx: Tx) -> None:
     if tx.actor.user is not None:
-        tx.changed.add(Change(READS, tx.actor.user))
+        tx.changed.add(RecordChange(READS, tx.actor.user))
 
 
-async def marks(connection: Connection, actor: Actor, kinds: Sequence[str], ids: Sequence[UUID]) -> Marks:
+async def marks(connection: Connection, actor: Actor, kinds: Sequence[str], ids: Sequence[UUID]) -> CaseMarks:
     """The marks of the listed records. Record types other than cases have none."""
     parts = [_statement(_MARKS, kind) for kind in kinds if kind in CASES]
     if not parts or not ids:
-        return Marks()
+        return CaseMarks()
     cursor = await connection.execute(sql.SQL(" UNION ALL ").join(parts), {"ids": list(ids), "user": actor.user})
     rows = await cursor.fetchall()
-    return Marks(*(frozenset(row["id"] for row in rows if row[name]) for name in ("unread", "replied")))
+    return CaseMarks(*(frozenset(row["id"] for row in rows if row[name]) for name in ("unread", "replied")))
 
 
 async def marked_queue(

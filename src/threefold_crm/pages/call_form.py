@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.cases.calls import Call, NewCaller
+from threefold_crm.cases.calls import NewCaller, TelephoneCall
 from threefold_crm.model import phone_numbers
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, REQUEST_KINDS, Field, FieldType
@@ -42,7 +42,7 @@ def caller_field(text: str) -> str:
     return "phone" if phone_numbers.is_number(text) else "email" if "@" in text else "full_name"
 
 
-def call_of(texts: Mapping[str, str]) -> Call:
+def call_of(texts: Mapping[str, str]) -> TelephoneCall:
     """Read a telephone call from the fields of its form. Raises Invalid with one message per invalid field."""
     wrong: dict[str, str] = {}
     caller = _caller(texts, wrong)
@@ -61,7 +61,7 @@ def call_of(texts: Mapping[str, str]) -> Call:
         about = values.get("about", QUESTION)
         name = "queries" if about == QUESTION else "requests"
         further |= ({} if about == QUESTION else {"kind": about}) | ({"id": values["id"]} if "id" in values else {})
-    return Call(
+    return TelephoneCall(
         caller,
         RECORD_TYPES[name],
         case,

@@ -21,7 +21,7 @@ from fastapi import APIRouter, Depends, Request
 from fastapi.responses import StreamingResponse
 
 from threefold_crm.datalog.change_hub import EVERYTHING, ChangeHub
-from threefold_crm.datalog.presence import REPEAT_INTERVAL_S, Visit
+from threefold_crm.datalog.presence import REPEAT_INTERVAL_S, CaseVisit
 from threefold_crm.model.permissions import Actor
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.request_context import RequestContext, request_context
@@ -52,7 +52,7 @@ class _Viewer:
     def __init__(self, hub: ChangeHub, actor: Actor, case: UUID | None) -> None:
         self._hub, self._actor = hub, actor
         user = None if actor.is_customer else actor.user
-        self._visit = Visit(case, user, actor.name, hub.clock.new_id()) if case and user else None
+        self._visit = CaseVisit(case, user, actor.name, hub.clock.new_id()) if case and user else None
         self._repeat_at = hub.clock.monotonic()
         self._sent: list[tuple[str, bool]] | None = None
 

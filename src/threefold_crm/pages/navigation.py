@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ def menu_of(actor: Actor, path: str, *, is_desk: bool = False) -> Menu:
     def marked(groups: Groups) -> Groups:
         return [(title, [item.seen_from(path) for item in items]) for title, items in groups]
 
-    if actor.role is Role.CUSTOMER:
+    if actor.role is UserRole.CUSTOMER:
         return Menu(marked([("", _CUSTOMER)]), ())
     whole = Menu(marked(_EMPLOYEE), marked(_EMPLOYEE_MORE + (_ADMINISTRATOR_MORE if actor.is_administrator else ())))
     if is_desk:

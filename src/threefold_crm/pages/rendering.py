@@ -29,7 +29,7 @@ from jinja2.runtime import Context
 from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
 from threefold.ui.web import assets
 from threefold_crm.model import permissions
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import ISSUE_LISTS, RECORD_TYPES, list_name
 from threefold_crm.pages.formatting import FILTERS
 from threefold_crm.pages.navigation import menu_of
@@ -61,7 +61,7 @@ HTMX: Final = json.dumps(
         ],
     }
 )
-_ANONYMOUS: Final = Actor(Role.CUSTOMER, name="")
+_ANONYMOUS: Final = Actor(UserRole.CUSTOMER, name="")
 
 
 @cache

@@ -27,7 +27,7 @@ _SHORT_LISTS: Final = ("teams", "tags")  # few enough for a plain select field
 
 
 @dataclass(frozen=True, slots=True)
-class Choices:
+class ReferenceChoices:
     """The options of reference fields, and the titles of referenced records by id."""
 
     staff: list[tuple[UUID, str]] = field(default_factory=list)
@@ -40,11 +40,11 @@ class Choices:
         return {"users": self.staff, "teams": self.teams, "tags": self.tags}.get(refers)
 
 
-async def choices(connection: Connection, kind: RecordType, titles: related.Titles) -> Choices:
+async def choices(connection: Connection, kind: RecordType, titles: related.Titles) -> ReferenceChoices:
     refers = {each.refers for each in kind.fields}
     people = [(row["id"], row["full_name"]) for row in await related.staff(connection)] if "users" in refers else []
     lists = {name: await related.small(connection, RECORD_TYPES[name]) for name in _SHORT_LISTS if name in refers}
-    return Choices(people, lists.get("teams", []), lists.get("tags", []), titles)
+    return ReferenceChoices(people, lists.get("teams", []), lists.get("tags", []), titles)
 
 
 def kind_of(name: str) -> RecordType:

@@ -24,7 +24,7 @@ from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, LINKABLE, RECORD_TYPES, RecordType
 from threefold_crm.records import service as records
 from threefold_crm.records import settings
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql import repository
 
 MAX_SIZE: Final = 25 * 2**20
@@ -320,4 +320,4 @@ async def _note_change(tx: Tx, file: Row) -> None:
     if file["customer_sees"]:
         repository.note(tx, kind, await repository.one(tx.connection, tx.actor, kind, file["record_id"], deleted=True))
     else:
-        tx.changed.add(Change(kind.name, file["record_id"]))
+        tx.changed.add(RecordChange(kind.name, file["record_id"]))

@@ -24,7 +24,7 @@ from threefold_crm.model.record_types import MERGEABLE, OTHER_PHONES, RECORD_TYP
 from threefold_crm.notifications import unread
 from threefold_crm.records import edits
 from threefold_crm.records.edits import Edit
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql import locks, repository
 
 _LINK_COLUMNS: Final = (("tasks", "record_id"), ("attachments", "record_id"), ("taggings", "record_id"))
@@ -325,7 +325,7 @@ async def _store_merge(tx: Tx, kind: RecordType, keep: UUID, drop: UUID, applied
 
 
 def _note_changes(tx: Tx, kind: RecordType, *ids: UUID) -> None:
-    tx.changed.update(Change(kind.name, id_) for id_ in ids)
+    tx.changed.update(RecordChange(kind.name, id_) for id_ in ids)
 
 
 def _check_kind(kind: RecordType) -> None:

@@ -19,7 +19,7 @@ from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, CUSTOMER_READABLE, RECORD_TYPES, RecordType
 from threefold_crm.request_context import Connection
 from threefold_crm.sql import matching, repository
-from threefold_crm.sql.matching import Condition
+from threefold_crm.sql.matching import SqlCondition
 
 _MAX_CANDIDATES = 200  # for each record type
 _DETAILS: Final[dict[str, LiteralString]] = {
@@ -61,7 +61,7 @@ async def search_deleted(connection: Connection, text: str, limit: int) -> list[
     return await _best(connection, parts, text, limit)
 
 
-async def _best(connection: Connection, parts: list[Condition], text: str, limit: int) -> list[Hit]:
+async def _best(connection: Connection, parts: list[SqlCondition], text: str, limit: int) -> list[Hit]:
     statement = matching.filled(
         "SELECT kind, id, title, detail, number FROM ({parts}) found"
         " ORDER BY is_number DESC, starts_with(crm.plain(title), crm.plain({text})) DESC, updated_at DESC, id"
@@ -74,7 +74,7 @@ async def _best(connection: Connection, parts: list[Condition], text: str, limit
     return [Hit(**row) for row in await cursor.fetchall()]
 
 
-def _select_for(kind: RecordType, text: str, ids: Condition) -> Condition:
+def _select_for(kind: RecordType, text: str, ids: SqlCondition) -> SqlCondition:
     return matching.filled(
         "(SELECT {kind} AS kind, id, {title} AS title, {detail}::text AS detail, updated_at, {is_number} AS is_number,"
         " {number} AS number FROM {table} WHERE id = ANY(ARRAY({ids})))",

@@ -15,7 +15,7 @@ from threefold_crm.model import list_query, permissions
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RecordType
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 MAX_NAME_LENGTH: Final = 80
 MAX_VIEWS: Final = 200  # limit for the private views of one user, and for the shared views, of one record type
@@ -97,7 +97,7 @@ async def save(
         saved = await tx.connection.execute(f"{statement} {returned}".encode(), {**values, "id": view})
     except UniqueViolation:
         raise Conflict("a view with this name was created at the same time", hint="try again") from None
-    tx.changed.add(Change("views", view))
+    tx.changed.add(RecordChange("views", view))
     return (await saved.fetchall())[0]
 
 

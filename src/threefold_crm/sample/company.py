@@ -29,12 +29,12 @@ from threefold_crm.model.uuid7 import uuid7
 from threefold_crm.readiness.plan import seats as logins
 from threefold_crm.readiness.plan import starter
 from threefold_crm.readiness.plan.contents import Plan, values_of
-from threefold_crm.readiness.plan.parts import AGREEMENTS, BOARD, PARTS, PRIORITIES, SCENARIOS, SCRIPTS, STEPS, Part
+from threefold_crm.readiness.plan.parts import AGREEMENTS, BOARD, PARTS, PRIORITIES, SCENARIOS, SCRIPTS, STEPS, PlanPart
 from threefold_crm.readiness.plan.tables import insert_statement
 from threefold_crm.readiness.plan.versions import next_version
-from threefold_crm.sample.generator import SampleTable, Sizes, load
+from threefold_crm.sample.generator import SampleSizes, SampleTable, load
 
-SMALL: Final = Sizes(accounts=120, contacts=400, products=40, queries=420, requests=280, interactions=1_500)
+SMALL: Final = SampleSizes(accounts=120, contacts=400, products=40, queries=420, requests=280, interactions=1_500)
 ADMINISTRATOR: Final = ("Ada Okafor", "ada@threefold.example")
 _EMPLOYEES: Final = (
     ("Bilal Siddiqui", "bilal@threefold.example", "Support"),
@@ -79,7 +79,7 @@ _AGREEMENTS: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Company:
+class SampleCompany:
     """The loaded company. ``customer``: a contact with several cases.
 
     The administrator and the customer have no access until they are invited.
@@ -91,7 +91,7 @@ class Company:
     customer: UUID
 
 
-def load_company(connection: psycopg.Connection[Any], seed: int, now: datetime) -> Company:
+def load_company(connection: psycopg.Connection[Any], seed: int, now: datetime) -> SampleCompany:
     """Load the sample company. Raises Refused if the CRM already has accounts."""
     with connection.transaction(), connection.cursor() as cursor:
         if cursor.execute("SELECT 1 FROM crm.accounts LIMIT 1").fetchone():
@@ -101,7 +101,7 @@ def load_company(connection: psycopg.Connection[Any], seed: int, now: datetime) 
         rows |= {"teams": made.teams(), "users": made.users(), "policies": made.policies()}
         rows |= {"deals": made.deals(), "tasks": made.tasks(), "taggings": made.tags()}
         rows["users"] += load_plan(cursor, seed, now, ADMINISTRATOR)
-        return Company(rows, *ADMINISTRATOR, made.customer())
+        return SampleCompany(rows, *ADMINISTRATOR, made.customer())
 
 
 class _TeamData:
@@ -263,7 +263,7 @@ def load_plan(cursor: psycopg.Cursor[Any], seed: int, now: datetime, administrat
     return writer.seats(plan.agreements[0])
 
 
-def _named(part: Part, rows: Iterable[Sequence[Any]]) -> list[dict[str, Any]]:
+def _named(part: PlanPart, rows: Iterable[Sequence[Any]]) -> list[dict[str, Any]]:
     return [dict(zip((field.name for field in part.fields), row, strict=True)) for row in rows]
 
 
@@ -273,7 +273,7 @@ class _Writer:
         self._hashes = (hashlib.sha256(f"plan {seed} {number}".encode()).digest() for number in count())
         self._milliseconds = int(now.timestamp() * 1000)
 
-    def entries(self, part: Part, rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    def entries(self, part: PlanPart, rows: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
         return [
             self.insert(part.table, {**row, "position": position} if part.ordered else row)
             for position, row in enumerate(rows, 1)

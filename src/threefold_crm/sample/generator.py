@@ -56,7 +56,7 @@ _REPLIES = (
 
 
 @dataclass(frozen=True, slots=True)
-class Sizes:
+class SampleSizes:
     """The number of rows for each table. The defaults are a medium-sized company with 106,150 rows."""
 
     accounts: int = 4_000
@@ -77,7 +77,7 @@ class SampleTable:
 def load(
     connection: psycopg.Connection[Any],
     seed: int,
-    sizes: Sizes | None = None,
+    sizes: SampleSizes | None = None,
     present: datetime = PRESENT,
     adjust: Callable[[SampleTable], SampleTable] = lambda table: table,
 ) -> dict[str, int]:
@@ -90,7 +90,7 @@ def load(
         migrate(connection)
         # Collect the new entries of the GIN indexes in their pending lists, and merge them once at the end.
         cursor.execute("SET LOCAL gin_pending_list_limit = '256MB'; SET LOCAL maintenance_work_mem = '128MB'")
-        for table in map(adjust, generate(seed, sizes or Sizes(), present)):
+        for table in map(adjust, generate(seed, sizes or SampleSizes(), present)):
             names = sql.SQL(", ").join(sql.Identifier(column) for column in table.columns)
             target = sql.SQL("COPY {}.{} ({}) FROM STDIN").format(
                 sql.Identifier("crm"), sql.Identifier(table.name), names
@@ -108,7 +108,7 @@ def load(
     return counts
 
 
-def generate(seed: int, sizes: Sizes, present: datetime = PRESENT) -> Iterator[SampleTable]:
+def generate(seed: int, sizes: SampleSizes, present: datetime = PRESENT) -> Iterator[SampleTable]:
     """Generate the tables, ordered so that referenced rows come first."""
     make = _RowGenerator(seed, present)
     accounts = [make.account() for _ in range(sizes.accounts)]

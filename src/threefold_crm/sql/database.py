@@ -38,7 +38,7 @@ from threefold.kernel.network.deadline import shut_down
 from threefold_crm.model.errors import Conflict, ConnectionLost, Invalid, NotSaved
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.uuid7 import uuid7
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql.server_monitor import ChosenServers, ServerMonitor
 
 # Unique constraint: (field, message).
@@ -148,7 +148,7 @@ class Database:
         ``commit_timeout_s`` is the timeout of a commit, and ``wait`` the timeout for a free connection, both in
         seconds.
         """
-        self.after_commit: list[Callable[[frozenset[Change]], None]] = []
+        self.after_commit: list[Callable[[frozenset[RecordChange]], None]] = []
         self.watch = ServerMonitor(conninfo_of(conninfo, writable=False), clock)
         self.watch.turned.append(self._on_server_change)
         self.watch.silent.append(self._abort_statements)

@@ -68,48 +68,48 @@ def issue_number_in(text: str) -> int | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class SqlCondition:
     """A part of a statement with its parameters."""
 
     text: sql.SQL | sql.Composed
     params: list[Any]
 
 
-def parameter(value: object) -> Condition:
-    return Condition(sql.SQL("%s"), [value])
+def parameter(value: object) -> SqlCondition:
+    return SqlCondition(sql.SQL("%s"), [value])
 
 
-def filled(template: LiteralString, **parts: Condition | sql.Composable | int) -> Condition:
+def filled(template: LiteralString, **parts: SqlCondition | sql.Composable | int) -> SqlCondition:
     """Fill the places of a template. The parameters follow in the order of the places."""
-    texts = {name: part.text if isinstance(part, Condition) else part for name, part in parts.items()}
+    texts = {name: part.text if isinstance(part, SqlCondition) else part for name, part in parts.items()}
     used = [parts[name] for _, name, _, _ in Formatter().parse(template) if name]
-    params = [param for part in used if isinstance(part, Condition) for param in part.params]
-    return Condition(sql.SQL(template).format(**texts), params)
+    params = [param for part in used if isinstance(part, SqlCondition) for param in part.params]
+    return SqlCondition(sql.SQL(template).format(**texts), params)
 
 
-def joined_by(separator: LiteralString, parts: list[Condition]) -> Condition:
+def joined_by(separator: LiteralString, parts: list[SqlCondition]) -> SqlCondition:
     text = sql.SQL(separator).join(part.text for part in parts)
-    return Condition(text, [param for part in parts for param in part.params])
+    return SqlCondition(text, [param for part in parts for param in part.params])
 
 
-def condition(kind: RecordType, text: str) -> Condition:
+def condition(kind: RecordType, text: str) -> SqlCondition:
     """The condition for the records that match, in the form that the indexes serve."""
     numbers = _numbers(kind, text)
     return _either(numbers if _is_only_number(kind, text) else [*numbers, _words(kind, text)])
 
 
-def whole_number(kind: RecordType, text: str) -> Condition:
+def whole_number(kind: RecordType, text: str) -> SqlCondition:
     """The condition for the records that have exactly this number. They rank first."""
     if kind.name == "contacts" and phone_numbers.is_number(text) and (number := phone_numbers.national(text)):
-        return Condition(sql.SQL(f"(phone <> '' AND {_START} = %s OR {_OTHER})"), [number, f"s{number}"])
+        return SqlCondition(sql.SQL(f"(phone <> '' AND {_START} = %s OR {_OTHER})"), [number, f"s{number}"])
     if kind.name in CASES and (issue := issue_number_in(text)):
-        return Condition(sql.SQL("number = %s"), [issue])
-    return Condition(sql.SQL("1 = 0"), [])
+        return SqlCondition(sql.SQL("number = %s"), [issue])
+    return SqlCondition(sql.SQL("1 = 0"), [])
 
 
 def first_ids(
-    kind: RecordType, text: str, others: Condition, column: str, order: sql.Composable, limit: int
-) -> Condition:
+    kind: RecordType, text: str, others: SqlCondition, column: str, order: sql.Composable, limit: int
+) -> SqlCondition:
     """A SELECT of ids that include the first ``limit`` matches of a list. ``order`` sorts ``r`` by ``column``."""
     has_index = column in (kind.sort.removeprefix("-"), kind.title, "id")
     return filled(
@@ -125,7 +125,7 @@ def first_ids(
     )
 
 
-def some_ids(kind: RecordType, text: str, others: Condition, limit: int, *, words: bool = True) -> Condition:
+def some_ids(kind: RecordType, text: str, others: SqlCondition, limit: int, *, words: bool = True) -> SqlCondition:
     """A SELECT of about ``limit`` matches; an id may be repeated. Matches of a number come first."""
     names, words = _names(kind), words and not _is_only_number(kind, text)
     parts = [
@@ -154,16 +154,16 @@ def some_ids(kind: RecordType, text: str, others: Condition, limit: int, *, word
 
 async def ids(connection: Connection, kind: RecordType, text: str, limit: int, *, words: bool = True) -> list[UUID]:
     """Run `some_ids` for an employee. Without ``words``, a telephone number is looked for in the numbers only."""
-    found = some_ids(kind, text, Condition(sql.SQL("true"), []), limit, words=words)
+    found = some_ids(kind, text, SqlCondition(sql.SQL("true"), []), limit, words=words)
     return [row["id"] for row in await (await connection.execute(found.text, found.params)).fetchall()]
 
 
-def deleted_ids(kind: RecordType, text: str, limit: int) -> Condition:
+def deleted_ids(kind: RecordType, text: str, limit: int) -> SqlCondition:
     """Select the matches among the records that were deleted last, except merged ones. No word index has them."""
     return filled(_DELETED, **_names(kind), window=_LIST_WINDOW, test=_quick_condition(kind, text), limit=limit)
 
 
-def _quick_condition(kind: RecordType, text: str) -> Condition:
+def _quick_condition(kind: RecordType, text: str) -> SqlCondition:
     """Return `condition` in the form that is faster without an index."""
     numbers = _numbers(kind, text)
     return _either(numbers if _is_only_number(kind, text) else [*numbers, _quick_words(kind, text)])
@@ -193,24 +193,24 @@ def _searched_text(kind: RecordType) -> sql.SQL:
     return sql.SQL(sql.SQL(" || ' ' || ").join(map(sql.Identifier, kind.searched)).as_string(None))
 
 
-def _words(kind: RecordType, text: str) -> Condition:
-    return Condition(sql.SQL("crm.words({}) @@ (SELECT crm.asked_words(%s))").format(_searched_text(kind)), [text])
+def _words(kind: RecordType, text: str) -> SqlCondition:
+    return SqlCondition(sql.SQL("crm.words({}) @@ (SELECT crm.asked_words(%s))").format(_searched_text(kind)), [text])
 
 
-def _quick_words(kind: RecordType, text: str) -> Condition:
+def _quick_words(kind: RecordType, text: str) -> SqlCondition:
     return filled(_QUICK_TEST, text=_searched_text(kind), asked=parameter(text), words=_words(kind, text))
 
 
-def _numbers(kind: RecordType, text: str) -> list[Condition]:
+def _numbers(kind: RecordType, text: str) -> list[SqlCondition]:
     return [match for _, match in _number_ranges(kind, text)] + _other_numbers(kind, text)
 
 
-def _other_numbers(kind: RecordType, text: str) -> list[Condition]:
+def _other_numbers(kind: RecordType, text: str) -> list[SqlCondition]:
     """The conditions for an issue's number and former id, or for a contact's other numbers (045-other-phones.sql)."""
     if kind.name in CASES:
         found = [whole_number(kind, text)] if issue_number_in(text) else []
         if kind.name == "queries" and any(map(str.isdigit, text)):
-            found.append(Condition(sql.SQL(_IMPORTED), [text.strip().removeprefix("#")]))
+            found.append(SqlCondition(sql.SQL(_IMPORTED), [text.strip().removeprefix("#")]))
         return found
     number = phone_numbers.search_for(text) if kind.name == "contacts" else None
     if number is None:
@@ -218,10 +218,10 @@ def _other_numbers(kind: RecordType, text: str) -> list[Condition]:
     keys = [f"s{start}:*" for start in number.starts] + [f"s{whole}" for whole in number.wholes]
     if number.end:
         keys.append(f"e{number.end[::-1]}:*")
-    return [Condition(sql.SQL(_OTHER), [" | ".join(keys)])]
+    return [SqlCondition(sql.SQL(_OTHER), [" | ".join(keys)])]
 
 
-def _number_ranges(kind: RecordType, text: str) -> list[tuple[LiteralString, Condition]]:
+def _number_ranges(kind: RecordType, text: str) -> list[tuple[LiteralString, SqlCondition]]:
     """The conditions for a telephone number, each with the key of its index."""
     number = phone_numbers.search_for(text) if kind.name == "contacts" else None
     if number is None:
@@ -230,13 +230,13 @@ def _number_ranges(kind: RecordType, text: str) -> list[tuple[LiteralString, Con
     if number.end:
         beginnings.insert(0, (_END, number.end[::-1]))
     ranges = [
-        (key, Condition(sql.SQL(f"phone <> '' AND {key} >= %s AND {key} < %s"), [digits, digits + _AFTER_DIGITS]))
+        (key, SqlCondition(sql.SQL(f"phone <> '' AND {key} >= %s AND {key} < %s"), [digits, digits + _AFTER_DIGITS]))
         for key, digits in beginnings
     ]
     if number.wholes:
-        ranges.append((_START, Condition(sql.SQL(f"phone <> '' AND {_START} = ANY(%s)"), [list(number.wholes)])))
+        ranges.append((_START, SqlCondition(sql.SQL(f"phone <> '' AND {_START} = ANY(%s)"), [list(number.wholes)])))
     return ranges
 
 
-def _either(conditions: list[Condition]) -> Condition:
+def _either(conditions: list[SqlCondition]) -> SqlCondition:
     return filled("(({any}))", any=joined_by(") OR (", conditions))

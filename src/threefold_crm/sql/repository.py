@@ -30,10 +30,10 @@ from threefold_crm.model.record_types import (
     RecordType,
 )
 from threefold_crm.model.validation import nullable
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql import matching
 from threefold_crm.sql.locks import RANK
-from threefold_crm.sql.matching import Condition
+from threefold_crm.sql.matching import SqlCondition
 
 # Records that are deleted and restored together with their parent: (record type, column that refers to the parent).
 CHILDREN: Final[Mapping[str, tuple[tuple[str, str], ...]]] = {
@@ -101,30 +101,30 @@ def as_json(kind: RecordType) -> sql.SQL:
     return flat(columns_as_json)
 
 
-def scope(actor: Actor, kind: RecordType) -> Condition:
+def scope(actor: Actor, kind: RecordType) -> SqlCondition:
     """The condition for the rows that the actor may see. Raises NotFound if it may not see this record type at all."""
     if not actor.is_customer:
-        return Condition(sql.SQL("true"), [])
+        return SqlCondition(sql.SQL("true"), [])
     if kind.name in CUSTOMER_READABLE:
-        return Condition(sql.SQL("true"), [])
+        return SqlCondition(sql.SQL("true"), [])
     if not kind.owner or actor.contact is None:
         raise NotFound("not found")
     not_internal = sql.SQL(" AND NOT internal" if kind.name == "interactions" else "")
-    return Condition(sql.SQL("{} = %s{}").format(sql.Identifier(kind.owner), not_internal), [actor.contact])
+    return SqlCondition(sql.SQL("{} = %s{}").format(sql.Identifier(kind.owner), not_internal), [actor.contact])
 
 
-def where(actor: Actor, kind: RecordType, query: ListQuery) -> Condition:
+def where(actor: Actor, kind: RecordType, query: ListQuery) -> SqlCondition:
     if query.deleted and actor.is_customer:
         raise NotFound("not found")
     conditions = [scope(actor, kind)]
-    conditions.append(Condition(sql.SQL("deleted_at IS NOT NULL" if query.deleted else "deleted_at IS NULL"), []))
+    conditions.append(SqlCondition(sql.SQL("deleted_at IS NOT NULL" if query.deleted else "deleted_at IS NULL"), []))
     conditions += [_filter(kind, one) for one in query.filters]
     if query.text:
         conditions.append(matching.condition(kind, query.text))
     return joined(conditions)
 
 
-def joined(conditions: Sequence[Condition]) -> Condition:
+def joined(conditions: Sequence[SqlCondition]) -> SqlCondition:
     return matching.joined_by(" AND ", list(conditions))
 
 
@@ -144,24 +144,24 @@ def _field(kind: RecordType, name: str) -> Field:
     return field
 
 
-def _filter(kind: RecordType, one: Filter) -> Condition:
+def _filter(kind: RecordType, one: Filter) -> SqlCondition:
     name = sql.Identifier(one.field)
     field = _field(kind, one.field)
     if one.op == "empty":
         text = sql.SQL(_EMPTY_CONDITIONS.get(field.type, "{} IS NULL")).format(name)
-        return Condition(text if one.value else sql.SQL("NOT ({})").format(text), [])
+        return SqlCondition(text if one.value else sql.SQL("NOT ({})").format(text), [])
     if field.type is FieldType.IDS:
-        return Condition(sql.SQL("{} @> ARRAY[%s]::uuid[]").format(name), [one.value])
+        return SqlCondition(sql.SQL("{} @> ARRAY[%s]::uuid[]").format(name), [one.value])
     if one.op == "in":
-        return Condition(sql.SQL("{} = ANY(%s)").format(name), [list(one.value)])
+        return SqlCondition(sql.SQL("{} = ANY(%s)").format(name), [list(one.value)])
     if one.op in ("contains", "starts"):
         escaped = one.value.replace("\\", "\\\\").replace("%", "\\%").replace("_", "\\_")
         pattern = f"%{escaped}%" if one.op == "contains" else f"{escaped}%"
-        return Condition(sql.SQL("{} ILIKE %s").format(name), [pattern])
-    return Condition(sql.SQL("{} {} %s").format(name, sql.SQL(_SQL_OPERATORS[one.op])), [one.value])
+        return SqlCondition(sql.SQL("{} ILIKE %s").format(name), [pattern])
+    return SqlCondition(sql.SQL("{} {} %s").format(name, sql.SQL(_SQL_OPERATORS[one.op])), [one.value])
 
 
-def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable) -> Condition:
+def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable) -> SqlCondition:
     """A SELECT of one page, in scan order, with one extra row if there are more records.
 
     The columns ``_value`` and ``_id`` give each row's place in the list. Records with a null sort value come last, so
@@ -179,12 +179,12 @@ def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable
     direction_sql, operator_sql = paging_request.walk(order)
     direction, operator = sql.SQL(" " + direction_sql), sql.SQL(operator_sql)
 
-    def part(ordered: sql.Composable, *conditions: Condition) -> Condition:
+    def part(ordered: sql.Composable, *conditions: SqlCondition) -> SqlCondition:
         all_of = joined([basis, *conditions])
         if searches:
             ids = matching.first_ids(kind, query.text, all_of, name, ordered, query.limit + 1)
             all_of = matching.filled("id = ANY(ARRAY({ids}))", ids=ids)
-        return Condition(
+        return SqlCondition(
             sql.SQL("(SELECT {}, r.{}::text AS _value, id AS _id FROM {} r WHERE {} ORDER BY {} LIMIT %s)").format(
                 shown, column, table(kind.name), all_of.text, ordered
             ),
@@ -194,17 +194,17 @@ def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable
     # ORDER BY uses the table's columns (r.name). A bare name would mean the output column, which can be text.
     by_id = sql.SQL("r.id{}").format(direction)
     if name == "id":
-        beyond = [Condition(sql.SQL("id {} %s").format(operator), [start.id])] if start else []
+        beyond = [SqlCondition(sql.SQL("id {} %s").format(operator), [start.id])] if start else []
         return part(by_id, *beyond)
     by_value = sql.SQL("r.{0}{1}, r.id{1}").format(column, direction)
     parts = []
     if start is None or start.value is not None or paging_request.back:
         beyond = [] if start is None or start.value is None else [_after_place(column, operator, field, start)]
-        has_value = [Condition(sql.SQL("{} IS NOT NULL").format(column), [])] if nullable(field) else []
+        has_value = [SqlCondition(sql.SQL("{} IS NOT NULL").format(column), [])] if nullable(field) else []
         parts.append(part(by_value, *has_value, *beyond))
     if nullable(field) and not (paging_request.back and start is not None and start.value is not None):
-        no_value = Condition(sql.SQL("{} IS NULL").format(column), [])
-        beyond = [] if start is None or start.value is not None else [Condition(_id(operator), [start.id])]
+        no_value = SqlCondition(sql.SQL("{} IS NULL").format(column), [])
+        beyond = [] if start is None or start.value is not None else [SqlCondition(_id(operator), [start.id])]
         parts.append(part(by_id, no_value, *beyond))
     if not parts or (start is not None and start.value is None and not nullable(field)):
         raise NotFound("the cursor is not a position in this list")  # the API never returns such a cursor
@@ -213,7 +213,7 @@ def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable
     if len(parts) == 1:
         return parts[0]
     text = sql.SQL(" UNION ALL ").join(each.text for each in parts) + sql.SQL(" LIMIT %s")
-    return Condition(text, [*(param for each in parts for param in each.params), query.limit + 1])
+    return SqlCondition(text, [*(param for each in parts for param in each.params), query.limit + 1])
 
 
 def _id(operator: sql.SQL) -> sql.Composed:
@@ -230,10 +230,10 @@ _CASTS: Final[dict[FieldType, LiteralString]] = {
 }
 
 
-def _after_place(column: sql.Identifier, operator: sql.SQL, field: Field, place: PagePosition) -> Condition:
+def _after_place(column: sql.Identifier, operator: sql.SQL, field: Field, place: PagePosition) -> SqlCondition:
     cast_to = sql.SQL(_CASTS.get(field.type, "text"))
     text = sql.SQL("({}, id) {} (%s::{}, %s)").format(column, operator, cast_to)
-    return Condition(text, [place.value, place.id])
+    return SqlCondition(text, [place.value, place.id])
 
 
 async def one(connection: Connection, actor: Actor, kind: RecordType, id_: UUID, *, deleted: bool) -> Row:
@@ -293,7 +293,7 @@ async def change(tx: Tx, kind: RecordType, id_: UUID, changes: Mapping[str, Any]
 def note(tx: Tx, kind: RecordType, row: Mapping[str, Any]) -> None:
     """Record the change for the callbacks after the commit. Internal records do not notify the customer."""
     contact = row[kind.owner] if kind.owner and not row.get("internal") else None
-    tx.changed.add(Change(kind.name, row["id"], contact))
+    tx.changed.add(RecordChange(kind.name, row["id"], contact))
 
 
 async def missing(connection: Connection, wanted: Sequence[tuple[str, str, UUID]], *, held: bool = False) -> set[str]:

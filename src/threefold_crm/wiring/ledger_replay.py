@@ -39,7 +39,7 @@ from threefold.settings.components import Components, active_site_reader, open_p
 from threefold.settings.sections.sections import CrmSettings, load, read_tables
 from threefold_crm.edge.erasure import erase_from_edge
 from threefold_crm.erasing import erasure
-from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
+from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Tx
 from threefold_crm.sql.database import Database
@@ -184,7 +184,7 @@ class StoredLedger(ErasureLedger):
         super().__init__(path)
         self._open_parts = open_stores
 
-    async def record(self, connection: Connection, entries: Sequence[Entry]) -> None:
+    async def record(self, connection: Connection, entries: Sequence[ErasureEntry]) -> None:
         async with _step("nothing was erased; try again when `threefold status` shows no fault"):
             reach = await self._reach(connection)
         if reach is not Reach.DATABASE:
@@ -200,7 +200,7 @@ class StoredLedger(ErasureLedger):
         async with self._open_parts() as parts:
             await (await StoredErasures.open(parts)).fetch(self.entries(), self.fetched)
 
-    async def publish(self, connection: Connection, unlisted: Sequence[Entry]) -> bool:
+    async def publish(self, connection: Connection, unlisted: Sequence[ErasureEntry]) -> bool:
         if not unlisted and not self.entries():
             return True
         if await self._reach(connection) is not Reach.STORES:
@@ -322,7 +322,7 @@ async def _reconcile(database: Database, ledger: ErasureLedger) -> bool:
     return is_published
 
 
-async def _unlisted(connection: Connection, ledger: ErasureLedger) -> list[Entry]:
+async def _unlisted(connection: Connection, ledger: ErasureLedger) -> list[ErasureEntry]:
     """Return the erasures that only the database has: their file is lost, or the database was a copy at the time."""
     rows = await (await connection.execute(_UNLISTED, [ledger.read()])).fetchall()
     if not rows:
@@ -331,7 +331,7 @@ async def _unlisted(connection: Connection, ledger: ErasureLedger) -> list[Entry
     mails = await (await connection.execute(_ERASED_MAIL)).fetchall()
     messages = frozenset(bytes(mail["fingerprint"]) for mail in mails) - ledger.messages()
     first, *others = [(row["contact_id"], row["at"].isoformat()) for row in rows]
-    return [Entry(*first, messages), *(Entry(*other) for other in others)]
+    return [ErasureEntry(*first, messages), *(ErasureEntry(*other) for other in others)]
 
 
 async def _holds(connection: Connection, query: str, *values: object) -> bool:

@@ -28,7 +28,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
 from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
-from threefold_crm.model.serving_site import MassChange, ProtectionState, WaitCause
+from threefold_crm.model.serving_site import MassChangeNotice, ProtectionState, WaitCause
 from threefold_crm.wiring.deferral import DeferralStores
 
 _INTERVAL_S: Final = 2.0
@@ -52,7 +52,7 @@ class CrmProtection:
         self._status: ProtectionStatus | None = None
         self._state = ProtectionState()
         self._valid_until = -inf
-        self._mass_changes: tuple[MassChange, ...] = ()
+        self._mass_changes: tuple[MassChangeNotice, ...] = ()
         self._epoch: int | None = None
         self._needed_until = clock.monotonic() + _FIRST_PAUSE_AFTER_S
         self._needed = asyncio.Event()
@@ -137,7 +137,9 @@ class CrmProtection:
                 with suppress(ThreefoldError):
                     alerts = watcher_of(await read_state(parts.stores, parts.keyring), self._clock.now()).alerts
                     self._mass_changes = tuple(
-                        MassChange(each.id, datetime.fromisoformat(each.at), "; ".join([each.summary, *each.marks]))
+                        MassChangeNotice(
+                            each.id, datetime.fromisoformat(each.at), "; ".join([each.summary, *each.marks])
+                        )
                         for each in alerts
                     )
             await self._clock.sleep(_ALERTS_INTERVAL_S)

@@ -41,7 +41,7 @@ from threefold_crm.model.serving_site import UNNAMED
 from threefold_crm.pages.admin.records_client import RecordsClient
 from threefold_crm.pages.rendering import STATIC
 from threefold_crm.readiness.plan.reminders import reminding
-from threefold_crm.sample.company import Company, load_company
+from threefold_crm.sample.company import SampleCompany, load_company
 from threefold_crm.services import Services
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import Migration, crm_set, migrate, refuse_foreign_database
@@ -117,7 +117,7 @@ def prepare(settings: CrmSettings, conninfo: str = "") -> list[Migration]:
         return migrate(connection, crm_set(), edge_migrations())
 
 
-def load_sample(conninfo: str, seed: int, clock: Clock) -> Company:
+def load_sample(conninfo: str, seed: int, clock: Clock) -> SampleCompany:
     """Load a sample company with dates relative to now. Raises Refused where the CRM is not empty."""
     with psycopg.connect(conninfo) as connection:
         return load_company(connection, seed, clock.now())

@@ -19,7 +19,7 @@ from threefold.settings.components import Components
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import StoreStatuses, read_store_statuses
-from threefold_crm.erasing.erasure_ledger import Entry, entries_in
+from threefold_crm.erasing.erasure_ledger import ErasureEntry, entries_in
 
 _KIND: Final = "erasures"
 _STATUS_TIMEOUT_S: Final = 10.0
@@ -47,7 +47,7 @@ class StoredErasures:
                 f"too few stores answer with their data: {len(self._voters)} of 3", hint="see `threefold status`"
             )
 
-    async def fetch(self, known: Collection[Entry], into: list[Entry]) -> None:
+    async def fetch(self, known: Collection[ErasureEntry], into: list[ErasureEntry]) -> None:
         """Add the entries that are not ``known`` to the list ``into``.
 
         After an error, the list has all that could be read, such as the entries of the only store that is left.
@@ -59,18 +59,18 @@ class StoredErasures:
             await self._read(set(listed) - set(map(_name_of, known)), into)
         self.require_quorum()
 
-    async def put(self, entries: Collection[Entry]) -> None:
+    async def put(self, entries: Collection[ErasureEntry]) -> None:
         """Put each entry on two stores."""
         self.require_quorum()
         for entry in entries:
             await self._documents.put(_name_of(entry), entry.encode())
 
-    async def put_missing(self, entries: Collection[Entry]) -> None:
+    async def put_missing(self, entries: Collection[ErasureEntry]) -> None:
         """Put those entries on two stores that no store lists."""
         listed = set(await self._documents.names())
         await self.put([entry for entry in entries if _name_of(entry) not in listed])
 
-    async def _read(self, names: Collection[str], into: list[Entry]) -> None:
+    async def _read(self, names: Collection[str], into: list[ErasureEntry]) -> None:
         """Read the documents in parallel. One that fails does not keep the others from being read."""
         turn = asyncio.Semaphore(_MAX_PARALLEL_READS)
 
@@ -84,5 +84,5 @@ class StoredErasures:
                 raise failure
 
 
-def _name_of(entry: Entry) -> str:
+def _name_of(entry: ErasureEntry) -> str:
     return sha256(entry.encode()).hexdigest()

@@ -18,7 +18,7 @@ from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import Refused
 from threefold.settings.components import Components
 from threefold_crm.erasing import other_records
-from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
+from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, FieldType
 from threefold_crm.wiring.internal_tables import INTERNAL, IS_CRM
 from threefold_crm.wiring.stored_erasures import StoredErasures
@@ -67,7 +67,7 @@ async def rules_for(parts: Components, session: UndoSession) -> ApplicationRules
         raise Refused("the role cannot read the CRM's erasures", hint="name the CRM's own role in [records] dsn")
     crm = parts.settings.crm
     ledger = ErasureLedger(parts.settings.path(crm.erasures)) if crm else None
-    stored: list[Entry] = []
+    stored: list[ErasureEntry] = []
     await (await StoredErasures.open(parts)).fetch(ledger.entries() if ledger else (), stored)
     rules = CrmRules(ledger, stored)
     await rules.read_erased(session)
@@ -78,7 +78,7 @@ class CrmRules(ApplicationRules):
     deletion_mark = "deleted_at"
     records_writes = True
 
-    def __init__(self, ledger: ErasureLedger | None, stored: Collection[Entry]) -> None:
+    def __init__(self, ledger: ErasureLedger | None, stored: Collection[ErasureEntry]) -> None:
         self._ledger = ledger
         self._stored = stored
         self._erased = ""  # ids with commas

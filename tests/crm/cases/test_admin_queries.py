@@ -15,7 +15,7 @@ from tests.support.crm.database import Crm, crm
 from threefold.kernel.errors import BadInput
 from threefold_crm.cases import admin_queries
 from threefold_crm.model.list_query import PagePosition
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -47,10 +47,10 @@ async def _log(env: Crm, where: str = "true") -> list[tuple[UUID, int]]:
 
 
 async def test_changes_are_listed_once_with_any_page_size_and_filter(env: Crm, monkeypatch: pytest.MonkeyPatch) -> None:
-    administrator = Actor(Role.ADMINISTRATOR, user=uuid4(), name="Ada")
+    administrator = Actor(UserRole.ADMINISTRATOR, user=uuid4(), name="Ada")
     for number in range(9):
         account = await env.create(
-            "accounts", administrator if number % 4 == 0 else Actor(Role.EMPLOYEE), name=f"A{number}"
+            "accounts", administrator if number % 4 == 0 else Actor(UserRole.EMPLOYEE), name=f"A{number}"
         )
         if number % 3 == 0:
             await env.update("accounts", account, administrator, city="Bremen")

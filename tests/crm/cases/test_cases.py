@@ -16,7 +16,7 @@ from threefold_crm.cases import cases
 from threefold_crm.clocks import policies
 from threefold_crm.clocks.sla import ClockState, Office
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
 from threefold_crm.request_context import Row
@@ -34,7 +34,7 @@ async def env() -> AsyncIterator[Crm]:
 
 async def _employee(env: Crm) -> Actor:
     user = await env.create("users", full_name="Emma", email=f"{uuid4().hex}@x.example", role="employee")
-    return Actor(Role.EMPLOYEE, user=user["id"], name="Emma")
+    return Actor(UserRole.EMPLOYEE, user=user["id"], name="Emma")
 
 
 async def _write_as(env: Crm, actor: Actor, operation: Any, *args: Any, **more: Any) -> Any:

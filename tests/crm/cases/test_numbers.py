@@ -20,7 +20,7 @@ from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import World, recorded, world
 from threefold_crm.cases import numbers
 from threefold_crm.cases.numbers import Figures
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -60,7 +60,7 @@ class Desk:
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def desk() -> AsyncIterator[Desk]:
-    async with crm() as env, world(env.database, Actor(Role.EMPLOYEE, user=ANN, name="Ann")) as pages:
+    async with crm() as env, world(env.database, Actor(UserRole.EMPLOYEE, user=ANN, name="Ann")) as pages:
         await env.create("users", id=ANN, full_name="Ann", email="ann@x.example", role="employee")
         await env.create("users", id=FORMULA, full_name='=SUM(1,"2")<b>', email="f@x.example", role="employee")
         await env.pg.sql(f"UPDATE crm.office SET zone = '{ZONE}'")

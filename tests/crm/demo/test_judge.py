@@ -23,11 +23,11 @@ from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 from threefold_crm.demo.judge import LedgerVerdict, judge, read_base, save_base
 from threefold_crm.demo.ledger import read_ledger
-from threefold_crm.sample.generator import Sizes, load
+from threefold_crm.sample.generator import SampleSizes, load
 
 pytestmark = pytest.mark.slow
 
-SMALL = Sizes(accounts=100, contacts=400, products=20, queries=400, requests=300, interactions=800)
+SMALL = SampleSizes(accounts=100, contacts=400, products=20, queries=400, requests=300, interactions=800)
 
 
 class Site:

@@ -24,7 +24,7 @@ from threefold_crm.edge import intake as intake_pieces
 from threefold_crm.edge.deferrable import Envelope, content_of
 from threefold_crm.edge.errors import TooMany
 from threefold_crm.edge.intake import DeferrableRequest, DeferredRequests
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)
 ID = "00000000-0000-0000-0000-000000000007"
@@ -159,7 +159,9 @@ async def test_pieces_stay_while_a_store_that_may_have_their_envelope_is_away() 
 async def test_waiting_files_are_limited_for_a_customer_and_in_total(author: UUID, mib: int) -> None:
     deferral = DeferredRequests(cast("Any", None), SystemClock(), three_stores()[1])
     deferral.waiting[LARGE.id] = replace(LARGE, user=author, size=mib * 2**20)
-    request = DeferrableRequest(Actor(Role.CUSTOMER, UUID(ID)), "POST", "/report", MULTIPART, BODY, "k", UUID(ID), NOW)
+    request = DeferrableRequest(
+        Actor(UserRole.CUSTOMER, UUID(ID)), "POST", "/report", MULTIPART, BODY, "k", UUID(ID), NOW
+    )
     with pytest.raises(TooMany, match="too many files"):
         await deferral.take(request, cast("Any", None))
 

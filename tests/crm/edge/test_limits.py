@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from threefold_crm.edge.headers import RequestHeaders, client_address
-from threefold_crm.edge.limits import Buckets, Rate, bucket_key
+from threefold_crm.edge.limits import BucketRate, Buckets, bucket_key
 
 
 def test_a_burst_is_accepted_and_the_next_request_must_wait() -> None:
-    buckets = Buckets(Rate(burst=3, per_second=2))
+    buckets = Buckets(BucketRate(burst=3, per_second=2))
     assert [buckets.take("a", 0.0) for _ in range(4)] == [0, 0, 0, 0.5]
     assert buckets.take("b", 0.0) == 0, "clients have separate buckets"
     assert buckets.take("a", 0.4) > 0
@@ -18,7 +18,7 @@ def test_a_burst_is_accepted_and_the_next_request_must_wait() -> None:
 
 
 def test_refused_requests_take_no_tokens_and_buckets_hold_at_most_the_burst() -> None:
-    buckets = Buckets(Rate(burst=2, per_second=1))
+    buckets = Buckets(BucketRate(burst=2, per_second=1))
     for _ in range(50):
         buckets.take("a", 0.0)
     assert buckets.wait("a", 0.0) == 1.0
@@ -26,19 +26,19 @@ def test_refused_requests_take_no_tokens_and_buckets_hold_at_most_the_burst() ->
 
 
 def test_a_clock_that_steps_back_adds_no_tokens() -> None:
-    buckets = Buckets(Rate(burst=1, per_second=1))
+    buckets = Buckets(BucketRate(burst=1, per_second=1))
     assert buckets.take("a", 100.0) == 0
     assert buckets.take("a", 50.0) > 0
 
 
 def test_memory_is_limited_and_empty_buckets_are_kept() -> None:
-    buckets = Buckets(Rate(burst=2, per_second=0.001), max_buckets=100)
+    buckets = Buckets(BucketRate(burst=2, per_second=0.001), max_buckets=100)
     buckets.take("busy", 0.0)
     buckets.take("busy", 0.0)
     for n in range(99):
         buckets.take(f"x{n}", 0.0)
     assert len(buckets) <= 100
-    refilled = Buckets(Rate(burst=2, per_second=1), max_buckets=100)
+    refilled = Buckets(BucketRate(burst=2, per_second=1), max_buckets=100)
     for n in range(100):
         refilled.take(f"x{n}", 0.0)
     refilled.take("busy", 10.0)

@@ -36,7 +36,7 @@ from threefold_crm.edge.authentication import Authenticator
 from threefold_crm.edge.components import Edge
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.errors import BadProof
-from threefold_crm.edge.headers import Origin
+from threefold_crm.edge.headers import PublicOrigin
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
@@ -176,7 +176,7 @@ async def test_requests_during_a_failover_are_authenticated_at_the_standby(crm: 
         with psycopg.connect(databases.primary.dsn()) as connection:
             migrate(connection, crm_set(), edge_migrations())
         async with Database(databases.dsn(), SystemClock()) as database:
-            edge = Edge(database, SystemClock(), Origin(client.origin, "localhost:8000", "localhost"))
+            edge = Edge(database, SystemClock(), PublicOrigin(client.origin, "localhost:8000", "localhost"))
             async with edge.running():
                 await database.watch.check()
                 await edge.admission.spend(before := proof_of(client))

@@ -19,7 +19,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold_crm.cases import cases
 from threefold_crm.datalog import verification
 from threefold_crm.erasing import erasure, other_records
-from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
+from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.exchange import imports
 from threefold_crm.mail_out import copies
 from threefold_crm.model.errors import Conflict, Forbidden
@@ -251,11 +251,11 @@ async def test_recovery_to_an_earlier_time_erases_again(tmp_path: Path) -> None:
 async def test_incomplete_ledger_line_is_ignored_and_a_damaged_one_is_reported(tmp_path: Path) -> None:
     ledger = ErasureLedger(tmp_path / "erasures.jsonl")
     one, two, three = uuid4(), uuid4(), uuid4()
-    await ledger.append([Entry(one, "now")])
+    await ledger.append([ErasureEntry(one, "now")])
     with ledger.path.open("ab") as file:
         file.write(b'{"contact": "' + str(two).encode()[:20])
     assert ledger.read() == [one]
-    await asyncio.gather(*(ledger.append([Entry(each, "now")]) for each in (two, three, one)))
+    await asyncio.gather(*(ledger.append([ErasureEntry(each, "now")]) for each in (two, three, one)))
     assert set(ledger.read()) == {one, two, three}
     text = ledger.path.read_text()
     ledger.path.write_text(text.replace(str(one), "nobody"))

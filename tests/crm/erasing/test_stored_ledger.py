@@ -27,7 +27,7 @@ from threefold.postgres.server.process import Server
 from threefold.storage.kinds import unknown_keys
 from threefold.storage.stores.store import list_keys
 from threefold_crm.erasing.erasure import NAME
-from threefold_crm.erasing.erasure_ledger import Entry
+from threefold_crm.erasing.erasure_ledger import ErasureEntry
 from threefold_crm.wiring.stored_erasures import StoredErasures
 
 __all__ = ["place"]  # a fixture
@@ -66,7 +66,7 @@ class Company:
             return await list_keys(parts.stores[store], "documents/erasures") or set()
 
     async def stored(self) -> set[UUID]:
-        entries: list[Entry] = []
+        entries: list[ErasureEntry] = []
         async with self.here.parts() as parts:
             await (await StoredErasures.open(parts)).fetch((), entries)
         return {entry.contact for entry in entries}

@@ -13,13 +13,13 @@ from hypothesis import strategies as st
 
 from tests.support.crm.import_files import table, workbook
 from threefold_crm.exchange import csv_reading, file_reading, import_cells
-from threefold_crm.exchange.table_layout import Record
+from threefold_crm.exchange.table_layout import TableRow
 from threefold_crm.model.errors import Invalid
 
 TABLE = "name,city\nMüller,Köln\n"
 
 
-def read(data: bytes | str, encoding: str = "") -> tuple[tuple[str, ...], list[Record]]:
+def read(data: bytes | str, encoding: str = "") -> tuple[tuple[str, ...], list[TableRow]]:
     opened = file_reading.open_file(io.BytesIO(data.encode() if isinstance(data, str) else data), encoding)
     with opened.file:
         return opened.sheet.header, list(csv_reading.rows(opened.file, opened.sheet))

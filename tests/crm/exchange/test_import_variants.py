@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from threefold_crm.exchange import column_mapping, csv_reading, file_reading, import_cells
-from threefold_crm.exchange.import_values import Reading, RowReader, needs_survey, survey
+from threefold_crm.exchange.import_values import RowConverter, RowFormat, needs_survey, survey
 from threefold_crm.model.record_types import RECORD_TYPES
 
 
@@ -16,9 +16,9 @@ def read(kind: str, file: str | bytes) -> tuple[list[dict[str, Any]], list[str]]
     """The values of each record with its errors under "faults", and the notes."""
     opened = file_reading.open_file(io.BytesIO(file.encode() if isinstance(file, str) else file))
     columns = column_mapping.propose(RECORD_TYPES[kind], opened.sheet.header, opened.sample)
-    reading = Reading(RECORD_TYPES[kind], opened.sheet.header, [each.field for each in columns])
+    reading = RowFormat(RECORD_TYPES[kind], opened.sheet.header, [each.field for each in columns])
     cells = (row.cells for row in csv_reading.rows(opened.file, opened.sheet) if not row.passed and not row.error)
-    reader = RowReader(reading, survey(reading, cells) if needs_survey(reading) else {})
+    reader = RowConverter(reading, survey(reading, cells) if needs_survey(reading) else {})
     rows = [reader.read(row.number, row.cells) for row in csv_reading.rows(opened.file, opened.sheet) if not row.passed]
     return [{**values, "faults": [each.what for each in faults]} for values, faults in rows], list(+reader.notes)
 
@@ -174,6 +174,6 @@ def test_texts_that_an_import_cleans_come_back_from_an_export(text: str) -> None
 )
 def test_a_deal_of_odoo_belongs_to_the_company_of_its_customer(customer: str, account: str) -> None:
     header, columns = ["Opportunity", "Customer", "Email"], ["name", "account", "contact"]
-    reader = RowReader(Reading(RECORD_TYPES["deals"], header, columns, source="Odoo"), {})
+    reader = RowConverter(RowFormat(RECORD_TYPES["deals"], header, columns, source="Odoo"), {})
     values, _ = reader.read(2, ["Desks", customer, "luc@x.example"])
     assert values["account"] == account

@@ -10,7 +10,7 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, crm
 from threefold_crm.datalog import verification
 from threefold_crm.exchange import imports
-from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.import_choices import ImportChoices
 from threefold_crm.exchange.import_plan import ImportPlan
 from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.errors import Invalid
@@ -37,7 +37,7 @@ async def do(env, operation, *args):
 
 async def imported(env, text, **choices):
     row = await do(env, imports.upload, CONTACTS, "people.csv", text.encode())
-    return (await do(env, imports.run, row["id"], Choices(**choices)))["id"]
+    return (await do(env, imports.run, row["id"], ImportChoices(**choices)))["id"]
 
 
 async def opted_out_by_import(env, contact, **choices):
@@ -168,7 +168,7 @@ async def test_the_preview_shows_five_records_as_they_are_saved_and_ends_with_th
     rows = [f"Name,{old['email']},,,yes", *(f"P{at},,030 555010{at},Accounts::::Birch,{at == 7}" for at in range(8))]
     file = "\n".join(["Last name,Email,Phone,Company,Do Not Call", *rows, "P1,,030 5550101,,yes"])
     row = await do(env, imports.upload, CONTACTS, "people.csv", file.encode())
-    await do(env, imports.dry_run, row["id"], Choices(duplicates="skip"))
+    await do(env, imports.dry_run, row["id"], ImportChoices(duplicates="skip"))
     async with env.database.read() as connection:
         records = await imports.finished_records(connection, row["id"])
     assert [each["row"] for each in records] == [2, 3, 4, 5, 10]

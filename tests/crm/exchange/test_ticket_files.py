@@ -9,7 +9,7 @@ import zipfile
 import pytest
 
 from threefold_crm.exchange import file_kinds, file_reading, import_kinds, ticket_reading
-from threefold_crm.exchange.import_values import Reading
+from threefold_crm.exchange.import_values import RowFormat
 from threefold_crm.exchange.ticket_values import TicketReader
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -73,13 +73,13 @@ def test_what_a_file_holds(kind: str, header: str, other: str) -> None:
     ],
 )
 def test_spellings_of_a_time(text: str) -> None:
-    reading = Reading(RECORD_TYPES["queries"], ["Created"], ["created_at"], options={"zone": "Europe/Berlin"})
+    reading = RowFormat(RECORD_TYPES["queries"], ["Created"], ["created_at"], options={"zone": "Europe/Berlin"})
     assert str(TicketReader(reading, "").read(2, [text])[0]["created_at"]) == "2025-03-24 02:30:00+00:00"
 
 
 @pytest.mark.parametrize(("cell", "private"), [("No", True), ("0", True), ("Internal", True), ("Public", False)])
 def test_only_a_clear_visibility_makes_a_message_public(cell: str, private: bool) -> None:
-    reading = Reading(RECORD_TYPES["queries"], ["Visibility"], ["private"])
+    reading = RowFormat(RECORD_TYPES["queries"], ["Visibility"], ["private"])
     assert TicketReader(reading, "").read(2, [cell])[0]["private"] is private
 
 
@@ -111,7 +111,7 @@ def test_columns_of_tickets_in_translations(header: str, cells: str) -> None:
     kind = import_kinds.recognised(names, [row])
     fields = [each.field for each in import_kinds.propose(kind, names, [row])]
     assert fields[1:7] == ["subject", "status", "priority", "created_at", "full_name", ""]
-    values, _ = TicketReader(Reading(kind, names, fields, options={"zone": "UTC"}), "").read(2, row)
+    values, _ = TicketReader(RowFormat(kind, names, fields, options={"zone": "UTC"}), "").read(2, row)
     assert (values["number"], values["status"], values["priority"]) == ("7", "answered", "1")
 
 

@@ -9,14 +9,14 @@ import pytest
 
 from threefold_crm.exchange import column_mapping, value_counts, value_questions
 from threefold_crm.exchange.import_phones import ConsentReader
-from threefold_crm.exchange.value_questions import Survey
+from threefold_crm.exchange.value_questions import ValueSurvey
 from threefold_crm.model.record_types import RECORD_TYPES
 
 
 def survey_of(name, cells, **more):
     header, rows = ["Name", name], [[f"Person {at}", cell] for at, cell in enumerate(cells)]
     columns = column_mapping.propose(RECORD_TYPES["contacts"], header, rows[:200])
-    survey = Survey("contacts", header, columns, value_counts.count(header, rows), **more)
+    survey = ValueSurvey("contacts", header, columns, value_counts.count(header, rows), **more)
     return replace(survey, columns=value_questions.with_consent_marked(survey))
 
 
@@ -170,7 +170,7 @@ def test_an_answer_for_empty_cells_counts_also_in_an_empty_column():
 
 def test_the_answer_for_a_code_is_remembered_only_for_the_same_columns():
     def key(header, value):
-        survey = Survey("queries", header, [column_mapping.Column("status")] * len(header), [])
+        survey = ValueSurvey("queries", header, [column_mapping.Column("status")] * len(header), [])
         return value_questions.memory_key(survey, 0, value)
 
     assert key(["Status", "Title"], "Parked") == key(["STATUS", "Subject"], "parked")

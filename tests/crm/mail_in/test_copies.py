@@ -18,7 +18,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases, own_cases
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.mail_in import set_aside
-from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_in.filing import Filed, MailOutcome
 from threefold_crm.mail_out import copies, overview, refusals
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -92,7 +92,7 @@ async def test_a_colleague_gets_a_copy_and_replies_without_access_to_the_portal(
         assert (mail["To"].addresses[0].addr_spec, mail["Cc"], mail["Auto-Submitted"]) == (issue.sender, PIET, None)
         assert ("/cases/" in mail.get_body(("plain",)).get_content()) == (to != PIET)
     filed = await deliver(desk.database, message(sender=PIET, In_Reply_To=sent[PIET]["Message-ID"], Cc=address()))
-    assert (filed.outcome, filed.record_id, filed.warning) == (Outcome.ANSWER, issue.id, "")
+    assert (filed.outcome, filed.record_id, filed.warning) == (MailOutcome.ANSWER, issue.id, "")
     await issue.reply(issue.sender)
     assert await issue.recipients() == (issue.sender, [PIET], [])
     async with desk.database.read() as connection:
@@ -146,7 +146,7 @@ async def test_a_removed_or_unseen_address_gets_nothing(desk: Crm, tmp_path: Pat
     assert (await send_all(desk, tmp_path)).keys() == {issue.sender}
     await issue.reply(issue.sender, Cc=PIET)
     for stranger in (PIET, address(), "no-reply@example.net"):
-        assert (await issue.reply(stranger, Cc=address(), Reply_To=issue.sender)).outcome is Outcome.NOTE
+        assert (await issue.reply(stranger, Cc=address(), Reply_To=issue.sender)).outcome is MailOutcome.NOTE
     assert await issue.recipients() == (issue.sender, [unseen], [PIET])
 
 
@@ -164,7 +164,7 @@ async def test_the_cc_stays_with_its_customer_and_its_issue(desk: Crm, tmp_path:
     assert await kept.recipients() == (other["email"], [], [])
     assert await send_all(desk, tmp_path) == {}
     assert (await kept.sent())[PIET]["error"] == refusals.OTHER_CUSTOMER
-    assert (await kept.reply(PIET)).outcome is Outcome.NOTE
+    assert (await kept.reply(PIET)).outcome is MailOutcome.NOTE
 
 
 @pytest.mark.parametrize(
@@ -196,9 +196,9 @@ async def test_the_users_of_a_form_service_stay_apart(desk: Crm) -> None:
     issue = await Issue(desk, mailer).open(Reply_To=f"Hanna <{hanna}>", Cc=PIET)
     assert await issue.recipients() == (hanna, [], [PIET])
     threaded = await issue.reply(mailer, Reply_To=other)
-    assert threaded.outcome is Outcome.ISSUE
+    assert threaded.outcome is MailOutcome.ISSUE
     assert (await desk.get("contacts", threaded.contact_id))["email"] == other
-    assert (await issue.reply(mailer, Reply_To=hanna, Cc=address())).outcome is Outcome.ANSWER
+    assert (await issue.reply(mailer, Reply_To=hanna, Cc=address())).outcome is MailOutcome.ANSWER
     assert (await issue.recipients())[1] == []
     await deliver(desk.database, message(sender=mailer, Reply_To=hanna, Precedence="bulk"))
     [(id_,)] = await desk.pg.sql("SELECT id FROM crm.incoming_mail WHERE category = 'bulk'")

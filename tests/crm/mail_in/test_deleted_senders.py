@@ -11,7 +11,7 @@ import pytest_asyncio
 from tests.support.crm.database import Crm, crm
 from tests.support.crm.mail_samples import address, deliver, message
 from threefold_crm.mail_in import set_aside
-from threefold_crm.mail_in.filing import Outcome
+from threefold_crm.mail_in.filing import MailOutcome
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import merge
@@ -34,7 +34,7 @@ async def test_a_reply_reaches_its_issue_when_the_contact_is_restored(desk: Crm)
     issue = await deliver(desk.database, message(sender=sender, Message_ID=message_id))
     await desk.delete("contacts", issue.contact_id)
     reply = await deliver(desk.database, message("Any news?", sender=sender, In_Reply_To=message_id))
-    assert reply.outcome is Outcome.SET_ASIDE
+    assert reply.outcome is MailOutcome.SET_ASIDE
     async with desk.database.write(SYSTEM) as tx:
         assert await set_aside.restore_customer(tx, issue.contact_id) == 1
     said = await desk.pg.sql("SELECT query_id, internal FROM crm.interactions WHERE body = 'Any news?'")
@@ -66,7 +66,7 @@ async def test_filing_the_message_restores_the_one_contact(desk: Crm, way: str) 
     ((waiting,),) = await desk.pg.sql(f"SELECT id FROM crm.incoming_mail WHERE contact_id = '{contact}'")
     async with desk.database.write(SYSTEM) as tx:
         filed = await set_aside.file_anyway(tx, waiting)
-    assert (filed.outcome, filed.contact_id) == (Outcome.ISSUE, contact)
+    assert (filed.outcome, filed.contact_id) == (MailOutcome.ISSUE, contact)
     assert await desk.pg.sql("SELECT count(*) FROM crm.contacts") == contacts
 
 
@@ -75,4 +75,4 @@ async def test_a_deleted_duplicate_does_not_hold_back_the_mail_of_a_customer(des
     await desk.delete("contacts", await contact_with(desk, sender))
     kept = await contact_with(desk, sender)
     filed = await deliver(desk.database, message(sender=sender))
-    assert (filed.outcome, filed.contact_id) == (Outcome.ISSUE, kept)
+    assert (filed.outcome, filed.contact_id) == (MailOutcome.ISSUE, kept)

@@ -32,7 +32,7 @@ from threefold.kernel.errors import Unavailable
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.mail_in import parser
-from threefold_crm.mail_in.mailbox import Folder, Mailbox, MailboxReader
+from threefold_crm.mail_in.mailbox import ImapFolder, Mailbox, MailboxReader
 from threefold_crm.model.errors import NotSaved
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.sql.database import Database
@@ -108,7 +108,7 @@ async def test_each_wrong_setting_is_named(desk: Crm, imap: ImapServer, tmp_path
 
 async def test_a_silent_server_times_out(imap: ImapServer) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(Unavailable, match="timed out"):
-        Folder(replace(imap.new_mailbox(), port=silent.getsockname()[1]), timeout_s=0.2).open()
+        ImapFolder(replace(imap.new_mailbox(), port=silent.getsockname()[1]), timeout_s=0.2).open()
 
 
 async def test_the_first_start_skips_old_mail_and_flags_hide_nothing(desk: Crm, imap: ImapServer) -> None:

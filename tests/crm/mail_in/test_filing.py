@@ -19,7 +19,7 @@ from threefold_crm.datalog import verification
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser, senders, set_aside, stored
-from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_in.filing import Filed, MailOutcome
 from threefold_crm.mail_out import identifiers
 from threefold_crm.model.errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
@@ -115,8 +115,10 @@ async def test_each_way_to_name_a_thread(desk: Crm) -> None:
         {"subject": f"Re: Printer [#{token}]"},
     ):
         filed = await deliver(desk.database, message(sender=thread.sender, **headers))
-        assert (filed.outcome, filed.record_id) == (Outcome.ANSWER, thread.id), headers
-    assert (await deliver(desk.database, message(sender=thread.sender, subject="Re: Printer"))).outcome is Outcome.ISSUE
+        assert (filed.outcome, filed.record_id) == (MailOutcome.ANSWER, thread.id), headers
+    assert (
+        await deliver(desk.database, message(sender=thread.sender, subject="Re: Printer"))
+    ).outcome is MailOutcome.ISSUE
 
 
 async def test_a_reply_follows_a_merge_and_replaces_a_deleted_issue(desk: Crm) -> None:
@@ -126,7 +128,7 @@ async def test_a_reply_follows_a_merge_and_replaces_a_deleted_issue(desk: Crm) -
         await cases.merge_cases(tx, QUERIES, kept.id, merged.id)
     assert (await merged.reply()).record_id == kept.id
     await desk.delete("queries", kept.id)
-    assert (await kept.reply()).outcome is Outcome.ISSUE
+    assert (await kept.reply()).outcome is MailOutcome.ISSUE
 
 
 @pytest.mark.parametrize("email", ["keep", "drop"])
@@ -135,7 +137,7 @@ async def test_both_addresses_of_merged_contacts_belong_to_the_customer(desk: Cr
     async with desk.database.write(SYSTEM) as tx:
         ids = kept.filed.contact_id, dropped.filed.contact_id
         await merge.merge(tx, RECORD_TYPES["contacts"], *ids, {"email": email})
-    assert [(await each.reply()).outcome for each in (kept, dropped)] == [Outcome.ANSWER] * 2
+    assert [(await each.reply()).outcome for each in (kept, dropped)] == [MailOutcome.ANSWER] * 2
 
 
 @pytest.mark.parametrize("is_employee", [False, True])
@@ -144,7 +146,7 @@ async def test_the_customer_sees_nothing_of_other_senders(desk: Crm, is_employee
     if is_employee:
         await desk.create("users", full_name="Emil", email=sender, role="employee")
     filed = await thread.reply("Between us.", sender, files=[PICTURE])
-    assert (filed.outcome, filed.record_id) == (Outcome.NOTE, thread.id)
+    assert (filed.outcome, filed.record_id) == (MailOutcome.NOTE, thread.id)
     assert ("employee's address" if is_employee else "not come from the customer") in filed.warning
     assert await thread.status() == ("closed" if is_employee else "open")
     with pytest.raises(NotFound):
@@ -176,7 +178,7 @@ async def test_messages_of_programs_change_nothing_and_get_no_answer(desk: Crm) 
         await thread.reply(sender=OWN.replace("@", "+x@")),
     ]
     assert [each.category for each in results] == ["automatic", "bulk", "loop", "loop"]
-    assert {(each.outcome, each.record_id) for each in results} == {(Outcome.SET_ASIDE, thread.id)}
+    assert {(each.outcome, each.record_id) for each in results} == {(MailOutcome.SET_ASIDE, thread.id)}
     assert (await thread.status(), [await count(desk, each) for each in tables]) == ("closed", before)
 
 
@@ -184,7 +186,7 @@ async def test_a_bounce_marks_the_message_as_failed_and_a_delay_does_not(desk: C
     thread = await Thread(desk).open()
     for action, failed in (("delayed", 0), ("failed", 1)):
         filed = await deliver(desk.database, delivery_report(await thread.receipt_id(), thread.sender, action))
-        assert (filed.outcome, filed.record_id) == (Outcome.SET_ASIDE, thread.id)
+        assert (filed.outcome, filed.record_id) == (MailOutcome.SET_ASIDE, thread.id)
         rows = "outgoing_mail WHERE case_id = %s AND state = 'failed' AND error LIKE '%%User unknown'"
         assert await count(desk, rows, thread.id) == failed
 
@@ -195,7 +197,7 @@ async def test_receipts_and_messages_of_one_sender_are_limited(desk: Crm) -> Non
     assert [each.category for each in results] == [""] * filing.MAX_MESSAGES + ["flood"]
     assert await count(desk, "outgoing_mail WHERE to_address = %s", sender) == filing.MAX_RECEIPTS
     waited = await deliver(desk.database, message(sender=sender), arrived_at=now - timedelta(hours=1))
-    assert waited.outcome is Outcome.ISSUE
+    assert waited.outcome is MailOutcome.ISSUE
     assert not (await deliver(desk.database, message(), arrived_at=now - timedelta(days=2))).receipt
 
 
@@ -233,7 +235,7 @@ async def test_a_message_that_the_database_refuses_is_kept_without_partial_recor
     await desk.pg.sql("ALTER TABLE crm.queries ADD CHECK (subject <> 'Refused')")
     sender = address()
     filed = await deliver(desk.database, message(sender=sender, subject="Refused"))
-    assert (filed.outcome, filed.category) == (Outcome.SET_ASIDE, "unreadable")
+    assert (filed.outcome, filed.category) == (MailOutcome.SET_ASIDE, "unreadable")
     assert await count(desk, "contacts WHERE email = %s", sender) == 0
     assert await count(desk, "incoming_mail WHERE sender = %s AND raw IS NOT NULL", sender) == 1
 
@@ -252,7 +254,7 @@ async def test_an_erased_person_does_not_come_back(desk: Crm, tmp_path: Path) ->
     assert await count(desk, "attachments WHERE record_id = %s", other.id) == 0
     for _ in ("as it is", "after a recovery that lost the rows"):
         results = [await deliver(desk.database, raw, erased=ledger.messages()) for raw in messages]
-        assert {each.outcome for each in results} == {Outcome.ERASED}
+        assert {each.outcome for each in results} == {MailOutcome.ERASED}
         assert await count(desk, "contacts WHERE email = %s", sender) == 0
         traces = "incoming_mail m WHERE strpos(m::text || coalesce(encode(raw, 'escape'), ''), %s) > 0"
         assert await count(desk, traces, sender) == 0
@@ -263,7 +265,7 @@ async def test_an_erased_person_does_not_come_back(desk: Crm, tmp_path: Path) ->
 async def test_each_user_of_a_contact_form_is_a_customer(desk: Crm, form: str) -> None:
     for sender in (address(), address()):
         filed = await deliver(desk.database, message(sender=form, Reply_To=f"Carla <{sender}>"))
-        assert (filed.outcome, filed.receipt) == (Outcome.ISSUE, False)
+        assert (filed.outcome, filed.receipt) == (MailOutcome.ISSUE, False)
         assert (await desk.get("contacts", filed.contact_id))["email"] == sender
 
 
@@ -271,7 +273,7 @@ async def test_reply_to_does_not_turn_a_person_into_the_customer(desk: Crm) -> N
     thread = await Thread(desk).open()
     await desk.create("users", full_name="Erna", email="erna@example.org", role="employee")
     for sender in ("erna@example.org", "colleague@example.org", address()):
-        assert (await thread.reply(sender=sender, Reply_To=thread.sender)).outcome is Outcome.NOTE
+        assert (await thread.reply(sender=sender, Reply_To=thread.sender)).outcome is MailOutcome.NOTE
     filed = await deliver(desk.database, message(sender="erna@example.org", Reply_To=thread.sender))
     assert filed.category == "employee"
 
@@ -287,7 +289,7 @@ async def test_the_token_of_a_deleted_issue_does_not_hide_that_of_its_successor(
     thread, subject = await Thread(desk).open(), "Re: Printer"
     await desk.delete("queries", thread.id)
     filed = thread.filed
-    for outcome in (Outcome.ISSUE, Outcome.ANSWER):
+    for outcome in (MailOutcome.ISSUE, MailOutcome.ANSWER):
         [(token,)] = await desk.pg.sql("SELECT token FROM crm.mail_tokens WHERE case_id = %s", [filed.record_id])
         subject += f" [#{token}]"
         filed = await deliver(desk.database, message(sender=thread.sender, subject=subject))

@@ -22,7 +22,7 @@ from threefold.host.systemd.system_settings import read_system
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings.sections.sections import load_crm
-from threefold_crm.mail_in.mailbox import Folder, MailboxReader
+from threefold_crm.mail_in.mailbox import ImapFolder, MailboxReader
 from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")
@@ -111,7 +111,7 @@ async def test_an_imap_refusal_after_a_challenge_is_shown_without_the_token(tmp_
     caplog.set_level(logging.DEBUG)
     with token_server() as tokens, closing(await asyncio.start_server(serve, "127.0.0.1", port := free_port())):
         mail = f'imap_server = "127.0.0.1:{port}"\nimap_tls = "none"\n{tokens.settings("crm.mail", tmp_path)}'
-        folder = Folder(mailbox_of(load_crm(settings_file(tmp_path, mail)), SystemClock()))
+        folder = ImapFolder(mailbox_of(load_crm(settings_file(tmp_path, mail)), SystemClock()))
         with closing(folder), pytest.raises(Unavailable, match=r"Invalid credentials \(hidden\)") as caught:
             await asyncio.to_thread(folder.open)
     assert "dXNlcj1" not in caplog.text + "".join(traceback.format_exception(caught.value))

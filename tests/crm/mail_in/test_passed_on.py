@@ -15,7 +15,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import accepted_lists, filing, parser, set_aside, stored
-from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_in.filing import Filed, MailOutcome
 from threefold_crm.mail_out import copies
 from threefold_crm.model.errors import Invalid
 from threefold_crm.model.permissions import SYSTEM
@@ -42,7 +42,7 @@ def forward_of(author: str, text: str = "It leaks.", subject: str = "Toner") -> 
 
 
 async def customer_of(desk: Crm, filed: Filed) -> str:
-    assert filed.outcome is Outcome.ISSUE, filed
+    assert filed.outcome is MailOutcome.ISSUE, filed
     return (await desk.get("contacts", (await desk.get("queries", filed.record_id))["contact_id"]))["email"]
 
 
@@ -99,13 +99,13 @@ async def test_a_stranger_cannot_name_the_customer_as_the_author(desk: Crm) -> N
     thread, stranger = await Thread(desk).open(), "stranger@gmail.com"
     await desk.create("users", full_name="Gil", email="employee@gmail.com", role="employee")
     claim = {"sender": stranger, "X_Original_From": thread.sender, "List_Post": f"<mailto:{stranger}>", **GROUP}
-    assert (await thread.reply(**claim)).outcome is Outcome.NOTE
+    assert (await thread.reply(**claim)).outcome is MailOutcome.NOTE
     assert f"It came from {stranger}" in (await thread.reply(To=stranger, **claim)).reason
 
 
 async def test_a_relay_service_is_set_aside_unless_it_answers_an_issue(desk: Crm) -> None:
     thread, relay = await Thread(desk).open(), {"List_Unsubscribe": "<mailto:off@relay.example.com>"}
-    assert (await thread.reply(**relay)).outcome is Outcome.ANSWER
+    assert (await thread.reply(**relay)).outcome is MailOutcome.ANSWER
     assert (await deliver(desk.database, message(**relay))).category == "bulk"
 
 
@@ -127,8 +127,8 @@ async def test_a_list_is_accepted_until_it_is_removed(desk: Crm, name: str, head
     async with desk.database.write(SYSTEM) as tx:
         assert await set_aside.accept_list(tx, await row_id(desk, waiting[1])) == set_aside.Accepted(name, 2, 0)
     filed = await deliver(desk.database, message(**headers))
-    assert (filed.outcome, filed.receipt) == (Outcome.ISSUE, False)
-    assert (await deliver(desk.database, other)).outcome is Outcome.SET_ASIDE
+    assert (filed.outcome, filed.receipt) == (MailOutcome.ISSUE, False)
+    assert (await deliver(desk.database, other)).outcome is MailOutcome.SET_ASIDE
     async with desk.database.write(SYSTEM) as tx:
         await accepted_lists.remove(tx, name)
     assert (await deliver(desk.database, message(**headers))).category == "bulk"
@@ -228,7 +228,7 @@ async def test_a_doubtful_author_has_no_voice_in_an_issue(desk: Crm) -> None:
         {"sender": "eve@other.example", "List_Id": "<ulf@other.example>"},
     ):
         filed = await thread.reply(X_Original_From=thread.sender, Precedence="list", **headers)
-        assert filed.outcome is Outcome.SET_ASIDE, headers
+        assert filed.outcome is MailOutcome.SET_ASIDE, headers
 
 
 async def test_a_lists_author_adds_no_address_to_cc(desk: Crm) -> None:
@@ -316,7 +316,7 @@ async def test_a_forward_that_nothing_announces_makes_no_mailbox_the_customer(de
 
     author = address()
     raw = quoting(author, "export@example.org")
-    assert (await deliver(desk.database, raw)).outcome is Outcome.SET_ASIDE
+    assert (await deliver(desk.database, raw)).outcome is MailOutcome.SET_ASIDE
     filed = await file_anyway(desk, raw, author)
     assert await customer_of(desk, filed) == author
     assert "Between us." not in (await desk.get("queries", filed.record_id))["body"]
@@ -327,7 +327,7 @@ async def test_a_forward_that_nothing_announces_makes_no_mailbox_the_customer(de
 async def test_a_shared_mailboxs_forward_to_an_issue_is_a_note_and_makes_no_contact(desk: Crm) -> None:
     thread = await Thread(desk).open()
     filed = await thread.reply(forward_of(thread.sender), sender="billing@example.org")
-    assert (filed.outcome, filed.contact_id) == (Outcome.NOTE, None)
+    assert (filed.outcome, filed.contact_id) == (MailOutcome.NOTE, None)
 
 
 @pytest.mark.parametrize("mailbox", ["orders@firm.example", "colleague@example.org"])
@@ -349,4 +349,4 @@ async def test_the_domain_of_a_public_provider_is_not_the_companys(desk: Crm) ->
 
     assert await customer_of(desk, await forwarded_by("it.support@gmail.com")) == "it.support@gmail.com"
     assert await customer_of(desk, await forwarded_by(ADA)) == "author@gmail.com"
-    assert (await forwarded_by("acme.sales@gmail.com")).outcome is Outcome.SET_ASIDE
+    assert (await forwarded_by("acme.sales@gmail.com")).outcome is MailOutcome.SET_ASIDE

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from threefold.kernel.errors import BadInput
 from threefold_crm.mail_out import identifiers, refusals
-from threefold_crm.mail_out.compose import File, Identity, compose, envelope_address
+from threefold_crm.mail_out.compose import Identity, OutgoingFile, compose, envelope_address
 
 IDENTITY = Identity("support@example.org", "Nordwind", "https://crm.example.org/")
 MAIL = {
@@ -82,7 +82,10 @@ def test_a_subject_that_looks_encoded_arrives_unchanged() -> None:
 
 
 def test_files_arrive_with_their_names_and_bytes() -> None:
-    files = [File("Größe; a=b.png", "image/png", bytes(range(256))), File("old.eml", "message/rfc822", b"A: b\n\nc")]
+    files = [
+        OutgoingFile("Größe; a=b.png", "image/png", bytes(range(256))),
+        OutgoingFile("old.eml", "message/rfc822", b"A: b\n\nc"),
+    ]
     attached = [(each.get_filename(), each.get_content()) for each in parsed(files).iter_attachments()]
     assert attached == [(each.name, each.content) for each in files]
 

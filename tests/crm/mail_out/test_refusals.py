@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from threefold_crm.mail_out import limits
-from threefold_crm.mail_out.refusals import Cause, cause_of, is_own_limit, is_unknown_address
+from threefold_crm.mail_out.refusals import RefusalCause, cause_of, is_own_limit, is_unknown_address
 
 TO = "quota@example.com"
 REPLIES = {
-    Cause.LIMIT: (
+    RefusalCause.LIMIT: (
         "550 5.4.5 Daily user sending limit exceeded.",
         "554 5.2.0 STOREDRV.Submission.Exception:SubmissionQuotaExceededException",
         "554 5.2.2 mailbox full; STOREDRV.Submission.Exception:QuotaExceededException.MapiExceptionQuotaExceeded",
@@ -22,7 +22,7 @@ REPLIES = {
         "550 Domain example.org has exceeded the max emails per hour (100/100 (100%)) allowed. Message discarded.",
         f"554 5.7.1 <{TO}>: Recipient address rejected: You have exceeded your quota.",
     ),
-    Cause.BLOCKED: (
+    RefusalCause.BLOCKED: (
         "554 5.2.252 SendAsDenied; a@example.org not allowed to send as b@example.org",
         "554 Message rejected: Email address is not verified. The following identities failed the check: a@example.org",
         "554 Access denied: User arn:u is not authorized to perform ses:SendRawEmail on resource arn:i",
@@ -36,7 +36,7 @@ REPLIES = {
         f"554 5.7.1 <{TO}>: Relay access denied",
         "553 5.7.1 <a@example.org>: Sender address rejected: not owned by user",
     ),
-    Cause.MESSAGE: (
+    RefusalCause.MESSAGE: (
         f"550 5.1.1 <{TO}>: Recipient address rejected: User unknown in relay recipient table",
         "452 4.2.2 The email account that you tried to reach is over quota.",
         "450 4.2.1 The user you are trying to contact is receiving mail too quickly.",
@@ -52,18 +52,18 @@ REPLIES = {
         f"554 Message rejected: Email address is not verified. The following identities failed the check: {TO}",
         f"550 <{TO}> unbekannt",
     ),
-    Cause.UNKNOWN: ("550 Kontingent erschoepft", "451 try later"),
+    RefusalCause.UNKNOWN: ("550 Kontingent erschoepft", "451 try later"),
 }
 
 
 @pytest.mark.parametrize("cause", REPLIES)
-def test_the_words_of_a_reply_tell_its_cause(cause: Cause) -> None:
+def test_the_words_of_a_reply_tell_its_cause(cause: RefusalCause) -> None:
     assert [reply for reply in REPLIES[cause] if cause_of(reply, TO) is not cause] == []
 
 
 def test_only_a_limit_of_the_own_provider_counts_in_a_bounce() -> None:
     assert all(map(is_own_limit, ("550 5.7.236", "You reached a Gmail sending limit.")))
-    assert not any(map(is_own_limit, REPLIES[Cause.MESSAGE]))
+    assert not any(map(is_own_limit, REPLIES[RefusalCause.MESSAGE]))
 
 
 def test_an_unknown_address_is_told_from_a_refusal_that_can_end() -> None:

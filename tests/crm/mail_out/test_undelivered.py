@@ -24,7 +24,7 @@ from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_out import overview
 from threefold_crm.mail_out.sender import MailSender
 from threefold_crm.mail_out.smtp import SmtpServer
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Row
 
@@ -283,7 +283,9 @@ async def test_a_call_and_an_answer_in_the_portal_outlast_a_bounce(office: Offic
     called = await new_case(office.crm)
     contact = called["contact_id"]
     user = await office.crm.create("users", full_name="C", email="c@example.com", role="customer", contact_id=contact)
-    reported = await office.crm.create("queries", Actor(Role.CUSTOMER, user=user["id"], contact=contact), subject="x")
+    reported = await office.crm.create(
+        "queries", Actor(UserRole.CUSTOMER, user=user["id"], contact=contact), subject="x"
+    )
     for number, case in enumerate((called, reported)):
         await answer(office.crm, case, status="answered")
         await office.send()

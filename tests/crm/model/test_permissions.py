@@ -12,10 +12,10 @@ from threefold_crm.api.params import COMPARED
 from threefold_crm.api.routes import OPERATIONS
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.errors import Forbidden, Invalid
-from threefold_crm.model.permissions import Access, Actor, Permission, Role, access_for
+from threefold_crm.model.permissions import Access, Actor, Permission, UserRole, access_for
 from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, FieldType, RecordType
 
-CUSTOMER = Actor(Role.CUSTOMER)
+CUSTOMER = Actor(UserRole.CUSTOMER)
 SAMPLE = {
     FieldType.TEXT: "x",
     FieldType.LONG: "x",
@@ -34,7 +34,7 @@ ALL_COMPARED = sorted({by for several in COMPARED.values() for by in several})
 
 def test_customers_receive_not_found_instead_of_forbidden() -> None:
     kinds = ("", *RECORD_TYPES)
-    verdicts = {access_for(Role.CUSTOMER, operation, kind) for operation, kind in product(Permission, kinds)}
+    verdicts = {access_for(UserRole.CUSTOMER, operation, kind) for operation, kind in product(Permission, kinds)}
     assert verdicts == {Access.ALLOWED, Access.HIDDEN}
 
 
@@ -53,7 +53,7 @@ def test_the_permissions_of_customers() -> None:
 
 
 def test_employees_have_all_permissions_except_the_administrators() -> None:
-    employee = Actor(Role.EMPLOYEE)
+    employee = Actor(UserRole.EMPLOYEE)
     assert permissions.allows(employee, Permission.CHANGE, "deals")
     assert permissions.allows(employee, Permission.READ, "users")
     for kind in ("users", "teams", "policies"):

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from threefold_crm.clocks import case_states
-from threefold_crm.datalog.presence import LIFETIME_S, WRITING, Presence, Visit
+from threefold_crm.datalog.presence import LIFETIME_S, WRITING, CasePresence, CaseVisit
 from threefold_crm.notifications import events, unread
 
 NAMES = ("Zoë Müller", "Ann", "Ann Marie Berg", "Emil Ek", "Emil Ekman", "Łukasz O'Neil", "Jean-Luc Roux", "王 芳")
@@ -45,12 +45,12 @@ def test_ended_states_are_those_of_the_state_machine() -> None:
 
 def test_a_visit_lasts_until_its_last_page_closes_or_it_expires() -> None:
     case, emil, zoe = UUID(int=1), UUID(int=2), UUID(int=3)
-    presence = Presence()
+    presence = CasePresence()
     for page in ("first", "second", WRITING):
-        presence.set(Visit(case, emil, "Emil", page), 0, present=True)
+        presence.set(CaseVisit(case, emil, "Emil", page), 0, present=True)
     assert presence.others(case, emil, 1) == presence.others(UUID(int=9), zoe, 1) == []
-    presence.set(Visit(case, emil, "Emil", "first"), 1, present=False)
+    presence.set(CaseVisit(case, emil, "Emil", "first"), 1, present=False)
     assert presence.others(case, zoe, 1) == [("Emil", True)]
-    presence.set(Visit(case, emil, "Emil", "second"), 10, present=True)
+    presence.set(CaseVisit(case, emil, "Emil", "second"), 10, present=True)
     assert presence.others(case, zoe, LIFETIME_S + 1) == [("Emil", False)]
     assert presence.others(case, zoe, LIFETIME_S + 11) == []

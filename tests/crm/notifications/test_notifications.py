@@ -23,16 +23,16 @@ from threefold.kernel.clock import SystemClock
 from threefold_crm.cases import cases
 from threefold_crm.clocks.escalation import escalation
 from threefold_crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
-from threefold_crm.datalog.presence import Visit
+from threefold_crm.datalog.presence import CaseVisit
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.errors import Conflict, Invalid
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox, unread
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels
 from threefold_crm.records import batches
-from threefold_crm.request_context import Change, Row
+from threefold_crm.request_context import RecordChange, Row
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
@@ -106,7 +106,7 @@ class Desk:
 
 async def _employee(env: Crm, name: str, role: str = "employee", **more: Any) -> Actor:
     user = await env.create("users", full_name=name, email=f"{uuid4().hex}@x.example", role=role, **more)
-    return Actor(Role(role), user=user["id"], name=name)
+    return Actor(UserRole(role), user=user["id"], name=name)
 
 
 @pytest_asyncio.fixture(loop_scope="module")
@@ -322,7 +322,7 @@ async def test_only_its_user_receives_the_live_event_of_a_notification(desk: Des
     hub = ChangeHub(Database(desk.env.pg.dsn(), SystemClock()), SystemClock())
     emil, zoe = hub.subscribe(desk.emil), hub.subscribe(desk.zoe)
     assert desk.zoe.user is not None
-    hub.publish([Change(NOTIFICATIONS, desk.zoe.user), Change("queries", UUID(int=1))])
+    hub.publish([RecordChange(NOTIFICATIONS, desk.zoe.user), RecordChange("queries", UUID(int=1))])
     assert ((await anext(emil))[0], (await anext(zoe))[0]) == ("queries", NOTIFICATIONS)
 
 
@@ -334,7 +334,7 @@ async def test_presence_and_read_marks_do_not_wait_for_the_stores(desk: Desk) ->
     try:
         async with asyncio.timeout(HANG_S):
             assert desk.emil.user is not None
-            other_process.announce(Visit(case, desk.emil.user, "Emil Ek", "page"), present=True)
+            other_process.announce(CaseVisit(case, desk.emil.user, "Emil Ek", "page"), present=True)
             while other_process.others(case, desk.zoe) != [("Emil Ek", True)]:
                 await desk.post(f"/records/queries/{case}/writing", writing="true")
                 await next_poll(0.1)
@@ -381,4 +381,6 @@ async def test_cases_from_before_the_migration_are_read() -> None:
         with psycopg.connect(pg.dsn()) as connection:
             migrate(connection)
         async with Database(pg.dsn(), SystemClock()) as database, database.read() as reader:
-            assert await unread.marks(reader, EMPLOYEE, ["queries"], [case]) == unread.Marks(replied=frozenset({case}))
+            assert await unread.marks(reader, EMPLOYEE, ["queries"], [case]) == unread.CaseMarks(
+                replied=frozenset({case})
+            )

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import recorded, world
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 
 _MAX_BUFFERS: Final = 8_000  # for one statement and 30,000 cases; checking each open case takes more than 15,000
 _TARGETS: Final = (
@@ -47,7 +47,7 @@ async def _filled(env: Crm, contacts: int, cases: int) -> Actor:
     user = (await env.create("users", full_name="Emil", email="emil@example.com", role="employee"))["id"]
     async with await psycopg.AsyncConnection.connect(env.pg.dsn(), autocommit=True) as connection:
         await connection.execute(_FILL.format(contacts=contacts, cases=cases, user=user).encode())
-    return Actor(Role.EMPLOYEE, user=user, name="Emil")
+    return Actor(UserRole.EMPLOYEE, user=user, name="Emil")
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,11 @@ from tests.support.crm.statements import world
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.sql.migrate import crm_set, migrate
 
-ADA = Actor(Role.ADMINISTRATOR, user=uuid4(), device=uuid4(), name="Ada")
+ADA = Actor(UserRole.ADMINISTRATOR, user=uuid4(), device=uuid4(), name="Ada")
 
 
 def test_do_not_contact_replaces_the_other_badges() -> None:

@@ -8,15 +8,15 @@ import pytest
 from fastapi import FastAPI, Request
 
 from tests.support.crm.services import NO_EDGE
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages.assembly import problem_page
 from threefold_crm.services import provide
 
 
 @pytest.mark.parametrize("status", [500, 503])
-@pytest.mark.parametrize("role", [None, Role.CUSTOMER, Role.EMPLOYEE])
-def test_only_employees_see_the_details_of_a_server_error(role: Role | None, status: int) -> None:
+@pytest.mark.parametrize("role", [None, UserRole.CUSTOMER, UserRole.EMPLOYEE])
+def test_only_employees_see_the_details_of_a_server_error(role: UserRole | None, status: int) -> None:
     state = {"ctx": SimpleNamespace(actor=Actor(role))} if role else {}
     scope = {"type": "http", "method": "GET", "path": "/", "headers": [(b"accept", b"text/html")]}
     problem = {"status": status, "detail": "the standby does not answer", "incident": "0123abcd"}
@@ -24,7 +24,7 @@ def test_only_employees_see_the_details_of_a_server_error(role: Role | None, sta
     provide(app, None, NO_EDGE)
     page = problem_page(Request({**scope, "app": app, "state": state}), problem)
     assert page is not None
-    assert [text in bytes(page.body) for text in (b"standby", b"0123abcd")] == [role is Role.EMPLOYEE] * 2
+    assert [text in bytes(page.body) for text in (b"standby", b"0123abcd")] == [role is UserRole.EMPLOYEE] * 2
 
 
 @pytest.mark.parametrize(

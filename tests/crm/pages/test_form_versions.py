@@ -9,7 +9,7 @@ import pytest
 from tests.support.crm.database import crm
 from tests.support.crm.statements import world
 from threefold_crm.model.errors import Invalid
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 
@@ -21,7 +21,7 @@ async def test_form_without_a_valid_record_version_is_refused() -> None:
         deal = await env.create("deals", name="D", account_id=str(account["id"]))
         administrator = await env.create("users", full_name="Ada", email="ada@x.example", role="administrator")
         before = await env.pg.sql("SELECT count(*) FROM crm.log")
-        async with world(env.database, Actor(Role.ADMINISTRATOR, user=administrator["id"])) as pages:
+        async with world(env.database, Actor(UserRole.ADMINISTRATOR, user=administrator["id"])) as pages:
             for version in ("", "²", "1 ", "-1", "9" * 12):
                 for target, sent in (
                     (f"/records/deals/{deal['id']}", {"version": version, "name": "E"}),

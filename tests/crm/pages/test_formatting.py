@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from threefold_crm.model.errors import InvalidValue
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import QUERY_STATES, REQUEST_STATES
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.model.written_numbers import read_amount
@@ -93,16 +93,16 @@ def test_the_banner_appears_only_with_old_data_or_without_writes() -> None:
 
 
 def test_each_role_has_its_own_menu_with_the_current_page_marked() -> None:
-    def hrefs(role: Role, path: str = "/") -> dict[str, bool]:
+    def hrefs(role: UserRole, path: str = "/") -> dict[str, bool]:
         return {place.href: place.current for place in menu_of(Actor(role), path).items}
 
-    assert "/queue" not in hrefs(Role.CUSTOMER)
-    assert "/admin/people" not in hrefs(Role.EMPLOYEE)
-    assert "/admin/people" in hrefs(Role.ADMINISTRATOR)
-    assert [href for href, current in hrefs(Role.EMPLOYEE, "/records/contacts/1").items() if current] == [
+    assert "/queue" not in hrefs(UserRole.CUSTOMER)
+    assert "/admin/people" not in hrefs(UserRole.EMPLOYEE)
+    assert "/admin/people" in hrefs(UserRole.ADMINISTRATOR)
+    assert [href for href, current in hrefs(UserRole.EMPLOYEE, "/records/contacts/1").items() if current] == [
         "/records/contacts"
     ]
-    assert [href for href, current in hrefs(Role.CUSTOMER, "/products").items() if current] == ["/products"]
+    assert [href for href, current in hrefs(UserRole.CUSTOMER, "/products").items() if current] == ["/products"]
 
 
 def test_a_link_has_only_the_address_or_the_one_number_of_its_text() -> None:

@@ -19,12 +19,12 @@ from tests.support.crm.statements import Answer, World, world
 from threefold.kernel.errors import NotFound
 from threefold_crm.datalog import verification
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-EMMA = Actor(Role.EMPLOYEE, user=UUID(int=1), name="Emma")
+EMMA = Actor(UserRole.EMPLOYEE, user=UUID(int=1), name="Emma")
 
 
 @dataclass

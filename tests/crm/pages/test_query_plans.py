@@ -26,7 +26,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_states
 from threefold_crm.edge.app import edge_migrations
 from threefold_crm.model.errors import Forbidden
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, STAGES
 from threefold_crm.pages import listing
 from threefold_crm.pages.employee.board import LANES
@@ -58,8 +58,8 @@ async def env() -> AsyncIterator[Env]:
             migrate(connection, crm_set(), edge_migrations())
         records = await _create_one_of_each(crm_env)
         await _fill_tables(crm_env)
-        administrator = Actor(Role.ADMINISTRATOR, user=_ADMINISTRATOR, device=uuid4(), name="Ada")
-        customer = Actor(Role.CUSTOMER, user=records["customer"], contact=records["contacts"], name="Cy")
+        administrator = Actor(UserRole.ADMINISTRATOR, user=_ADMINISTRATOR, device=uuid4(), name="Ada")
+        customer = Actor(UserRole.CUSTOMER, user=records["customer"], contact=records["contacts"], name="Cy")
         async with (
             world(crm_env.database, administrator, Path("/nowhere")) as staff,
             world(crm_env.database, customer, Path("/nowhere")) as customer_pages,

@@ -15,7 +15,7 @@ import threefold_crm
 from tests.support.crm.database import crm, customer
 from tests.support.crm.statements import World, world
 from threefold_crm.edge.app import edge_migrations
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.pages.navigation import menu_of
 from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.sql.migrate import crm_set, migrate
@@ -27,7 +27,7 @@ OTHER_MEANING = re.compile(
 )
 SQL = re.compile(r"\b(SELECT|UPDATE|CASE|WHERE)\b")
 NEED_EDGE = ("/intake", "/admin/read-only", "/admin/take-back")
-ADA = Actor(Role.ADMINISTRATOR, user=uuid4(), device=uuid4(), name="Ada")
+ADA = Actor(UserRole.ADMINISTRATOR, user=uuid4(), device=uuid4(), name="Ada")
 
 
 def visible(html: str) -> str:

@@ -28,9 +28,9 @@ from threefold_crm.edge.app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import imports
-from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.import_choices import ImportChoices
 from threefold_crm.model.errors import Conflict, Forbidden
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.readiness.damage import estimates, model, situation
 from threefold_crm.readiness.outreach import audience
@@ -41,7 +41,7 @@ from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 
-ADMINISTRATOR = Actor(Role.ADMINISTRATOR, user=UUID(int=1), device=UUID(int=2), name="Ada")
+ADMINISTRATOR = Actor(UserRole.ADMINISTRATOR, user=UUID(int=1), device=UUID(int=2), name="Ada")
 FORM = {"content-type": "application/x-www-form-urlencoded"}
 PLAN = "/plan/damage"
 
@@ -78,7 +78,7 @@ class Desk:
         async with self.database.write(SYSTEM) as tx:
             await damage_example.resolve(tx, self.ids["incident"])
 
-    async def damage(self, now: datetime | None = None) -> model.Estimate:
+    async def damage(self, now: datetime | None = None) -> model.DamageEstimate:
         async with self.database.read() as connection:
             estimate = (await estimates.for_incident(connection, self.ids["incident"], now)).estimate
         assert estimate is not None
@@ -197,8 +197,8 @@ async def test_a_slow_estimate_does_not_prevent_resolving(desk: Desk) -> None:
 
 async def test_only_customers_in_the_scope_count(desk: Desk) -> None:
     for affected, orders, credit in (
-        (audience.Scope(countries=("FR",)), {"EUR": 40_00}, {"EUR": 0}),
-        (audience.Scope(products=(desk.ids["Backup"],)), {"EUR": 160_00}, {"USD": 20_00}),
+        (audience.IncidentScope(countries=("FR",)), {"EUR": 40_00}, {"EUR": 0}),
+        (audience.IncidentScope(products=(desk.ids["Backup"],)), {"EUR": 160_00}, {"USD": 20_00}),
     ):
         async with desk.database.write(SYSTEM) as tx:
             await audience.save_scope(tx, desk.ids["incident"], affected)
@@ -294,7 +294,7 @@ async def import_deals(desk: Desk, rows: str) -> None:
     async with desk.database.write(ADMINISTRATOR) as tx:
         file = f"Deal name,Stage,Amount,Close date\n{rows}".encode()
         uploaded = await imports.upload(tx, RECORD_TYPES["deals"], "deals.csv", file)
-        assert (await imports.run(tx, uploaded["id"], Choices(duplicates="update")))["status"] == "done"
+        assert (await imports.run(tx, uploaded["id"], ImportChoices(duplicates="update")))["status"] == "done"
 
 
 async def test_only_a_deal_that_is_won_here_counts_without_a_past_close_date(empty: Desk) -> None:
@@ -322,7 +322,7 @@ async def test_each_form_of_a_fixed_estimate_counts_the_deals_without_a_date(des
     assert note in await desk.text(f"{desk.tab}/export.csv?by=item")
     earlier = asdict(await desk.damage())
     del earlier["undated_deals"]
-    assert model.Estimate.from_record(earlier).undated_note == ""
+    assert model.DamageEstimate.from_record(earlier).undated_note == ""
 
 
 async def test_seats_count_when_they_were_unlocked_for_the_incident(desk: Desk) -> None:

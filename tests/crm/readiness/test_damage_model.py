@@ -13,8 +13,8 @@ from hypothesis import strategies as st
 from threefold_crm.model.errors import Invalid
 from threefold_crm.pages.readiness import damage_typed
 from threefold_crm.readiness.damage import amounts, model
-from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, Assumption, Unit, Value
-from threefold_crm.readiness.damage.model import Basis, Cost, Estimate, Pool
+from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, AssumedValue, Assumption, Unit
+from threefold_crm.readiness.damage.model import Basis, Cost, DamageEstimate, Pool
 
 CURRENCIES = st.sampled_from(("EUR", "USD", "CAD"))
 KEYS = st.sampled_from((*"abcdefg", model.NONE, model.REST))
@@ -27,11 +27,11 @@ COSTS = st.lists(st.builds(Cost, CENTS, CURRENCIES, KEYS, KEYS), max_size=4)
 BASES = st.builds(Basis, SECONDS, SECONDS, SECONDS, SECONDS, BY_CURRENCY, BY_CURRENCY, POOLS, COSTS)
 
 
-def _values(assumption: Assumption) -> st.SearchStrategy[Value]:
+def _values(assumption: Assumption) -> st.SearchStrategy[AssumedValue]:
     numbers = st.integers(assumption.minimum, assumption.maximum)
     if assumption.unit is Unit.DURATION:
         numbers = numbers.map(lambda seconds: seconds - seconds % 60)
-    return st.builds(Value, numbers, CURRENCIES if assumption.unit is Unit.AMOUNT else st.just(""))
+    return st.builds(AssumedValue, numbers, CURRENCIES if assumption.unit is Unit.AMOUNT else st.just(""))
 
 
 VALUES = st.fixed_dictionaries({name: _values(each) for name, each in ASSUMPTIONS.items()})
@@ -45,7 +45,9 @@ def test_each_part_is_within_a_cent_of_its_share(cents: int, weights: dict[str, 
 
 
 @given(BASES, VALUES, st.integers(0, 8))
-def test_customers_and_products_add_up_in_each_currency(basis: Basis, values: dict[str, Value], limit: int) -> None:
+def test_customers_and_products_add_up_in_each_currency(
+    basis: Basis, values: dict[str, AssumedValue], limit: int
+) -> None:
     estimate = model.estimate(basis, values)
     for shares in (model.largest(estimate.customers, limit), model.largest(estimate.products, limit)):
         for currency, loss in estimate.loss.items():
@@ -56,34 +58,34 @@ def test_customers_and_products_add_up_in_each_currency(basis: Basis, values: di
 
 
 @given(BASES, VALUES, SECONDS)
-def test_a_longer_outage_never_costs_less(basis: Basis, values: dict[str, Value], more: int) -> None:
+def test_a_longer_outage_never_costs_less(basis: Basis, values: dict[str, AssumedValue], more: int) -> None:
     times = {name: getattr(basis, name) + more for name in ("outage_seconds", "response_seconds", "selling_seconds")}
     longer = model.estimate(replace(basis, **times), values).loss
     assert all(longer[currency] >= cents for currency, cents in model.estimate(basis, values).loss.items())
 
 
 @given(BASES, VALUES, POOLS)
-def test_one_currency_does_not_change_another(basis: Basis, values: dict[str, Value], pounds: Pool) -> None:
+def test_one_currency_does_not_change_another(basis: Basis, values: dict[str, AssumedValue], pounds: Pool) -> None:
     wider = model.estimate(replace(basis, priced={**basis.priced, "GBP": pounds}), values).loss
     assert all(wider.get(currency, 0) == cents for currency, cents in model.estimate(basis, values).loss.items())
 
 
 @given(BASES, VALUES)
-def test_delayed_orders_are_no_loss(basis: Basis, values: dict[str, Value]) -> None:
-    values |= {"lost_share": Value(0)}
+def test_delayed_orders_are_no_loss(basis: Basis, values: dict[str, AssumedValue]) -> None:
+    values |= {"lost_share": AssumedValue(0)}
     loss = model.estimate(basis, values).loss
     without = model.estimate(replace(basis, selling_seconds=0), values).loss
     assert loss == without
 
 
 @given(BASES, VALUES)
-def test_a_stored_estimate_is_read_back(basis: Basis, values: dict[str, Value]) -> None:
+def test_a_stored_estimate_is_read_back(basis: Basis, values: dict[str, AssumedValue]) -> None:
     estimate = model.estimate(basis, values)
-    assert Estimate.from_record(json.loads(json.dumps(asdict(estimate)))) == estimate
+    assert DamageEstimate.from_record(json.loads(json.dumps(asdict(estimate)))) == estimate
 
 
 @given(VALUES, CURRENCIES)
-def test_saving_an_unchanged_form_keeps_the_values(values: dict[str, Value], currency: str) -> None:
+def test_saving_an_unchanged_form_keeps_the_values(values: dict[str, AssumedValue], currency: str) -> None:
     form = {name: damage_typed.field_text(ASSUMPTIONS[name].unit, value) for name, value in values.items()}
     assert damage_typed.assumptions(form, currency) == values
 
@@ -91,15 +93,15 @@ def test_saving_an_unchanged_form_keeps_the_values(values: dict[str, Value], cur
 @pytest.mark.parametrize(
     ("name", "texts", "value"),
     [
-        ("lost_share", ("12.5", "12,5 %", "12.50%", "%12,5", "12.5 percent"), Value(1250)),
-        ("working_day", ("7.5", "7,5 h", "7:30", "7h30", "450 min", "7 hours 30 minutes"), Value(27_000)),
-        ("catch_up", ("0", "0 h", "0 min"), Value(0)),
-        ("hourly_cost", ("1250", "1.250,00 €", "EUR 1,250.00", "1 250"), Value(1250_00, "EUR")),
-        ("hourly_cost", ("$45", "45 usd"), Value(45_00, "USD")),
-        ("employees", ("1200", "1,200", "1.200"), Value(1200)),
+        ("lost_share", ("12.5", "12,5 %", "12.50%", "%12,5", "12.5 percent"), AssumedValue(1250)),
+        ("working_day", ("7.5", "7,5 h", "7:30", "7h30", "450 min", "7 hours 30 minutes"), AssumedValue(27_000)),
+        ("catch_up", ("0", "0 h", "0 min"), AssumedValue(0)),
+        ("hourly_cost", ("1250", "1.250,00 €", "EUR 1,250.00", "1 250"), AssumedValue(1250_00, "EUR")),
+        ("hourly_cost", ("$45", "45 usd"), AssumedValue(45_00, "USD")),
+        ("employees", ("1200", "1,200", "1.200"), AssumedValue(1200)),
     ],
 )
-def test_values_are_read_as_people_type_them(name: str, texts: tuple[str, ...], value: Value) -> None:
+def test_values_are_read_as_people_type_them(name: str, texts: tuple[str, ...], value: AssumedValue) -> None:
     assert [damage_typed.assumptions({name: text}, "EUR")[name] for text in texts] == [value] * len(texts)
 
 

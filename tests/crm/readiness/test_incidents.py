@@ -34,7 +34,7 @@ from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.readiness.export import Estimates, export
 from threefold_crm.readiness.incidents import timeline
 from threefold_crm.readiness.outreach import messages, waves
-from threefold_crm.readiness.outreach.audience import Scope
+from threefold_crm.readiness.outreach.audience import IncidentScope
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
@@ -335,7 +335,9 @@ async def test_the_pages_and_the_export_work_on_a_standby() -> None:
         async with database.write(SYSTEM) as tx:
             await timeline.file_entries(tx, site_failure(incident, ago(10)))
             await tx.connection.execute("UPDATE crm.mail_server SET configured = true")
-            await messages.start(tx, incident, messages.Draft((Text("en", "Notice", "Sorry"),)), Scope(), 1)
+            await messages.start(
+                tx, incident, messages.OutreachDraft((Text("en", "Notice", "Sorry"),)), IncidentScope(), 1
+            )
         office = Crm(servers.primary, database)
         await office.create("queries", contact_id=(await office.contact())["id"], subject="Open")
         await waves.step(database)

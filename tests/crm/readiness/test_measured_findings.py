@@ -15,7 +15,7 @@ from tests.support.crm.database import crm
 from tests.support.crm.plan_world import pdf_words, words
 from tests.support.crm.services import NO_EDGE
 from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.serving_site import ProtectionState, ServingSite
 from threefold_crm.readiness.plan import versions
 from threefold_crm.readiness.plan.export import export_plan
@@ -49,8 +49,8 @@ async def test_they_are_shown_and_printed_but_never_stored(monkeypatch: pytest.M
     monkeypatch.setattr(statements, "NO_EDGE", replace(NO_EDGE, site=lambda: ServingSite(protection=state[0])))
     async with (
         crm() as env,
-        statements.world(env.database, Actor(Role.ADMINISTRATOR, uuid4())) as ada,
-        statements.world(env.database, Actor(Role.EMPLOYEE, uuid4())) as employee,
+        statements.world(env.database, Actor(UserRole.ADMINISTRATOR, uuid4())) as ada,
+        statements.world(env.database, Actor(UserRole.EMPLOYEE, uuid4())) as employee,
     ):
         with psycopg.connect(env.pg.dsn()) as connection:
             load_company(connection, 7, datetime.now(UTC))

@@ -14,7 +14,7 @@ from tests.support.crm.api_world import Api, api
 from tests.support.crm.statements import world as open_pages
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.permissions import Actor, Role
+from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.sql.database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -36,7 +36,7 @@ async def _page(env: Api, target: str, by: str = "employee") -> Any:
     """Request a page of the CRM as this person. Errors are raised."""
     user = env.who(by)
     contact = UUID(user["contact_id"]) if user["role"] == "customer" else None
-    actor = Actor(Role(user["role"]), user=UUID(user["id"]), contact=contact, name=user["name"])
+    actor = Actor(UserRole(user["role"]), user=UUID(user["id"]), contact=contact, name=user["name"])
     async with Database(env.pg.dsn(), SystemClock()) as database, open_pages(database, actor) as page_client:
         return await page_client.ask("GET", target)
 

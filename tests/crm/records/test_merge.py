@@ -15,7 +15,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases
 from threefold_crm.model import file_names
 from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, batches, merge, views
 from threefold_crm.records import service as records
@@ -321,7 +321,7 @@ async def test_file_type_is_never_executable_in_a_browser(given: str, expected: 
 
 
 async def test_views_are_private_or_shared(env: Crm) -> None:
-    emma, otto = [Actor(Role.EMPLOYEE, user=uuid4(), name=name) for name in ("Emma", "Otto")]
+    emma, otto = [Actor(UserRole.EMPLOYEE, user=uuid4(), name=name) for name in ("Emma", "Otto")]
     private_view = await _write_as(
         env, emma, views.save, QUERIES, " My  open ", "?status=open&after=x&sort=-priority", ["subject"]
     )

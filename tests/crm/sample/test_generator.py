@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 
 from threefold_crm.model.uuid7 import uuid7
-from threefold_crm.sample.generator import Sizes, generate
+from threefold_crm.sample.generator import SampleSizes, generate
 
-SMALL = Sizes(accounts=200, contacts=800, products=20, queries=500, requests=400, interactions=1500)
+SMALL = SampleSizes(accounts=200, contacts=800, products=20, queries=500, requests=400, interactions=1500)
 
 
 def test_a_seed_always_gives_the_same_rows() -> None:
@@ -16,7 +16,7 @@ def test_a_seed_always_gives_the_same_rows() -> None:
 
 
 def test_the_default_has_at_least_100000_rows() -> None:
-    sizes = Sizes()
+    sizes = SampleSizes()
     total = sizes.accounts + sizes.contacts + sizes.products + sizes.queries + sizes.requests + sizes.interactions
     assert total >= 100_000
 

@@ -25,7 +25,7 @@ from threefold_crm.model.validation import nullable
 from threefold_crm.records import search
 from threefold_crm.records import service as records
 from threefold_crm.sql import repository
-from threefold_crm.sql.matching import Condition
+from threefold_crm.sql.matching import SqlCondition
 from threefold_crm.sql.migrate import Migration, crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -172,7 +172,7 @@ def _list_queries() -> list[tuple[str, ListQuery]]:
 SMALL = ("teams", "users", "tags", "policies")  # these tables always stay small
 
 
-async def _plan(env: Crm, condition: Condition) -> str:
+async def _plan(env: Crm, condition: SqlCondition) -> str:
     async with env.database.read() as connection:
         found = await connection.execute(psycopg.sql.SQL("EXPLAIN ") + condition.text, condition.params)
         return "\n".join(row["QUERY PLAN"] for row in await found.fetchall())

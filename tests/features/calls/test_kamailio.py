@@ -17,7 +17,7 @@ from threefold.features.calls.call_switch import CallLog
 from threefold.features.calls.calls_wiring import connector_of
 from threefold.features.calls.kamailio import Kamailio
 from threefold.features.calls.switch_record import CallRecord
-from threefold_crm.demo.telephone import Call, KamailioSystem
+from threefold_crm.demo.telephone import KamailioSystem, SipCall
 
 pytestmark = [needs_kamailio, pytest.mark.slow]
 RING_S = 20.0  # on a busy machine
@@ -37,7 +37,7 @@ async def test_calls_move_to_the_second_centre_and_back_and_a_call_in_progress_s
             f"activate {system.second.address}",
             f"disable {system.main.address}",
         ]
-        with closing(Call(system.sip_port, CLOCK.new_id())) as in_progress:
+        with closing(SipCall(system.sip_port, CLOCK.new_id())) as in_progress:
             assert await in_progress.dial(RING_S) == "main"
             assert (await host.switch("second")).ok
             assert await in_progress.hang_up(RING_S) == "main"

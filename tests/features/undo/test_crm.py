@@ -19,7 +19,7 @@ from threefold.kernel.errors import Refused
 from threefold_crm.cases import cases
 from threefold_crm.datalog import verification
 from threefold_crm.erasing import erasure
-from threefold_crm.erasing.erasure_ledger import Entry, ErasureLedger
+from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments, merge
@@ -184,7 +184,7 @@ async def test_a_record_that_named_an_erased_person_goes_back_only_to_the_erasur
 async def test_an_erasure_that_only_the_ledger_has_counts(here, crm, ledger):
     contact = await customer(crm, "Sappho")
     wrong = await here.commit(f"{DELETE_CASES}; DELETE FROM crm.contacts")
-    await ledger.append([Entry(contact, "2026-01-01T00:00:00Z")])
+    await ledger.append([ErasureEntry(contact, "2026-01-01T00:00:00Z")])
     await here.undo(wrong)
     assert await tables_with(here, "Sappho") == []
 
@@ -193,7 +193,7 @@ async def test_an_erasure_that_only_the_stores_have_counts(here, crm):
     contact = await customer(crm, "Corinna")
     wrong = await here.commit(f"{DELETE_CASES}; DELETE FROM crm.contacts")
     async with here.site.parts() as parts:
-        await (await StoredErasures.open(parts)).put([Entry(contact, "2026-01-01T00:00:00Z")])
+        await (await StoredErasures.open(parts)).put([ErasureEntry(contact, "2026-01-01T00:00:00Z")])
     await here.undo(wrong)
     assert await tables_with(here, "Corinna") == []
 

@@ -32,8 +32,8 @@ from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import erasure as edge_erasure
 from threefold_crm.edge import invitations
 from threefold_crm.edge.app import AppDeps, create_app, edge_migrations
-from threefold_crm.edge.components import Rates
-from threefold_crm.edge.limits import Rate
+from threefold_crm.edge.components import EdgeRateLimits
+from threefold_crm.edge.limits import BucketRate
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
@@ -139,8 +139,8 @@ async def api() -> AsyncIterator[Api]:
 
 
 def serve(dsn: str, port: int, origin: str, ledger: str) -> None:
-    clock, plenty = SystemClock(), Rate(1e6, 1e6)
-    rates = Rates(begin=plenty, failures=plenty, session=plenty)
+    clock, plenty = SystemClock(), BucketRate(1e6, 1e6)
+    rates = EdgeRateLimits(begin=plenty, failures=plenty, session=plenty)
     database = Database(dsn, clock)
     live = ChangeHub(database, clock)
     given = services(database, live, Path(ledger), (edge_erasure.erase_from_edge,))

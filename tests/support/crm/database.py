@@ -12,14 +12,14 @@ import psycopg
 
 from tests.support.postgres.cluster import Cluster, cluster
 from threefold.kernel.clock import SystemClock
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import migrate
 
-EMPLOYEE = Actor(Role.EMPLOYEE, user=UUID(int=1), device=UUID(int=2), name="Emma")
+EMPLOYEE = Actor(UserRole.EMPLOYEE, user=UUID(int=1), device=UUID(int=2), name="Emma")
 
 
 @dataclass
@@ -63,4 +63,4 @@ async def crm(
 
 
 def customer(contact: UUID) -> Actor:
-    return Actor(Role.CUSTOMER, user=uuid4(), contact=contact, name="A customer")
+    return Actor(UserRole.CUSTOMER, user=uuid4(), contact=contact, name="A customer")

@@ -34,10 +34,10 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.process import log_format
 from threefold_crm.edge import gate, invitations, passwords
 from threefold_crm.edge.app import AppDeps, Pages, create_app, edge_migrations
-from threefold_crm.edge.components import Rates
-from threefold_crm.edge.limits import Rate
+from threefold_crm.edge.components import EdgeRateLimits
+from threefold_crm.edge.limits import BucketRate
 from threefold_crm.model.errors import Forbidden
-from threefold_crm.request_context import Change, CurrentContext, Reply, Tx
+from threefold_crm.request_context import CurrentContext, RecordChange, Reply, Tx
 from threefold_crm.sql.database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
@@ -62,7 +62,7 @@ async def do(request: Request, ctx: CurrentContext) -> Response:
         await tx.connection.execute("INSERT INTO public.done (id, what) VALUES (%s, %s)", (tx.new_id(), sent["what"]))
         await tx.connection.execute("SELECT pg_sleep(%s)", (sent.get("slow", 0),))
         if "about" in sent:
-            tx.changed.add(Change("contacts", UUID(sent["about"])))
+            tx.changed.add(RecordChange("contacts", UUID(sent["about"])))
         if sent.get("fail") == "raise":
             raise Forbidden("not this")
         if sent.get("fail") == "crash":
@@ -190,10 +190,10 @@ def serve(dsn: str, port: int, origin: str, settings: dict[str, Any]) -> None:
         passwords._HASHER = REAL_PASSWORD_HASHER
     gate.LINGER_SECONDS = settings.get("linger", gate.LINGER_SECONDS)
     clock = SystemClock()
-    rates = Rates(
-        begin=Rate(settings.get("begin", 1e6), 0.001),
-        failures=Rate(settings.get("failures", 1e6), 0.001),
-        session=Rate(settings.get("session", 1e6), 0.001),
+    rates = EdgeRateLimits(
+        begin=BucketRate(settings.get("begin", 1e6), 0.001),
+        failures=BucketRate(settings.get("failures", 1e6), 0.001),
+        session=BucketRate(settings.get("session", 1e6), 0.001),
     )
     parts = AppDeps(
         Database(dsn, clock), clock, origin, rates=rates, title="Test", pages=Pages(router, lambda: b"<p>shell", ".")

@@ -30,7 +30,7 @@ from threefold_crm.edge.background import BackgroundTask, running_tasks
 from threefold_crm.mail_out.journal import SentJournal
 from threefold_crm.mail_out.sender import MailSender
 from threefold_crm.mail_out.smtp import SmtpServer
-from threefold_crm.model.permissions import SYSTEM, Actor, Role
+from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.outreach import waves
 from threefold_crm.request_context import Row
@@ -127,7 +127,7 @@ class Desk:
 @asynccontextmanager
 async def outreach_desk(crm: Crm) -> AsyncIterator[Desk]:
     user = await crm.create("users", full_name="Emma Employee", email="emma@example.org", role="employee")
-    actor = Actor(Role.EMPLOYEE, user=user["id"], name="Emma Employee")
+    actor = Actor(UserRole.EMPLOYEE, user=user["id"], name="Emma Employee")
     async with crm.database.write(actor) as tx:
         incident = await opening.open_by_hand(tx, "site-lost", title="Power failure")
         await tx.connection.execute("UPDATE crm.mail_server SET configured = true")

@@ -32,7 +32,7 @@ from threefold_crm import api, pages
 from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import idempotency
 from threefold_crm.edge.audit import AuditBuffer
-from threefold_crm.edge.authentication import Session
+from threefold_crm.edge.authentication import UserSession
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.intake import DeferredRequests
 from threefold_crm.edge.request_body import RequestBody
@@ -137,7 +137,9 @@ class World:
         return Answer(start["status"], said, content)
 
     def _context(self, method: str, target: str, key: str, body: RequestBody) -> EdgeRequestContext:
-        session = Session(UUID(int=1), self.actor, "e@example.com", "a laptop", True, datetime(2100, 1, 1, tzinfo=UTC))
+        session = UserSession(
+            UUID(int=1), self.actor, "e@example.com", "a laptop", True, datetime(2100, 1, 1, tzinfo=UTC)
+        )
         proof = Proof("", {}, UUID(int=2), session.expires_at)
         request = RequestInfo(method, target, "127.0.0.1", idempotency.valid_key(key) if key else "", body, proof)
         deferral = DeferredRequests(self.database, SystemClock(), None)

@@ -23,7 +23,7 @@ from threefold_crm.mail_in import filing
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
-from threefold_crm.request_context import Change, Row
+from threefold_crm.request_context import RecordChange, Row
 from threefold_crm.sample.company import ADMINISTRATOR, load_company
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -134,7 +134,7 @@ async def test_the_menu_has_a_dozen_entries_and_counts_set_aside_mail(crm: CrmSe
     await expect(menu.get_by_role("link", name="Incoming mail", exact=True)).to_be_visible()
     async with crm.database() as database, database.write(SYSTEM) as tx:
         mail = await (await tx.connection.execute(SET_ASIDE_SQL)).fetchone()
-        tx.changed.add(Change(filing.LIVE_KIND, mail["id"]))
+        tx.changed.add(RecordChange(filing.LIVE_KIND, mail["id"]))
     await expect(menu.get_by_role("link", name="Incoming mail 1 e-mail to review")).to_be_visible()
     await expect(page.get_by_role("link", name="1 e-mail was set aside")).to_be_visible()
     await page.set_viewport_size(NARROW)

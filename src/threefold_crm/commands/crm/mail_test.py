@@ -14,7 +14,7 @@ from threefold.kernel.output.words import plural
 from threefold.kernel.protocols.mail_login import GUIDE, with_hint
 from threefold.settings.sections.sections import load_crm
 from threefold_crm.commands.crm.options import MailTestOptions
-from threefold_crm.mail_in.mailbox import Folder, Mailbox
+from threefold_crm.mail_in.mailbox import ImapFolder, Mailbox
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
 from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
 
@@ -46,7 +46,7 @@ async def _result(attempt: Awaitable[str]) -> tuple[bool, str]:
 
 
 def _open_folder(mailbox: Mailbox) -> str:
-    with closing(Folder(mailbox)) as folder:
+    with closing(ImapFolder(mailbox)) as folder:
         folder.open()
         return f"{mailbox.folder} of {mailbox.user} has {plural(folder.messages, 'message')}"
 

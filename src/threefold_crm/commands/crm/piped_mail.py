@@ -18,7 +18,7 @@ from threefold_crm.datalog.change_hub import publish_once
 from threefold_crm.edge import read_only_state
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser
-from threefold_crm.mail_in.filing import Filed, Outcome
+from threefold_crm.mail_in.filing import Filed, MailOutcome
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.wiring.database import database_of, primary_of
@@ -26,12 +26,12 @@ from threefold_crm.wiring.ledger_replay import ledger_of, read_ledger
 
 _BLOCK_SIZE: Final = 2**20
 _SENTENCES: Final = {
-    Outcome.ISSUE: "filed as a new issue",
-    Outcome.ANSWER: "filed as the customer's answer",
-    Outcome.NOTE: "filed as an internal note",
-    Outcome.SET_ASIDE: "set aside on the page Incoming mail",
-    Outcome.DISMISSED: "set aside and dismissed",
-    Outcome.ERASED: "erased on request",
+    MailOutcome.ISSUE: "filed as a new issue",
+    MailOutcome.ANSWER: "filed as the customer's answer",
+    MailOutcome.NOTE: "filed as an internal note",
+    MailOutcome.SET_ASIDE: "set aside on the page Incoming mail",
+    MailOutcome.DISMISSED: "set aside and dismissed",
+    MailOutcome.ERASED: "erased on request",
 }
 
 

@@ -26,7 +26,7 @@ from threefold.cli.shared.terminal import Terminal
 from threefold.host.process_table import ProcessRole
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.output.words import duration, size
-from threefold_crm.demo.narrator import Narrator, Picture
+from threefold_crm.demo.narrator import DemoPicture, Narrator
 from threefold_crm.demo.outcome import DemoOutcome
 from threefold_crm.demo.world import PRIMARY, World
 
@@ -77,7 +77,7 @@ class JsonNarrator:
     def doing(self, text: str) -> None:
         self._line("doing", {"text": text})
 
-    def picture(self, picture: Picture) -> None:
+    def picture(self, picture: DemoPicture) -> None:
         rate = picture.per_second[-1] if picture.per_second else 0
         self._line(
             "picture",
@@ -103,7 +103,7 @@ class PlainNarrator:
     def doing(self, text: str) -> None:
         self.say(f"{text} ...")
 
-    def picture(self, picture: Picture) -> None: ...
+    def picture(self, picture: DemoPicture) -> None: ...
 
 
 class TerminalNarrator:
@@ -113,7 +113,7 @@ class TerminalNarrator:
         self._console = console
         self._clock = clock
         self._began = clock.monotonic()
-        self._picture = Picture()
+        self._picture = DemoPicture()
         self._doing = ""
         self._spinner = Spinner("dots", style="cyan")
         self._over = False
@@ -147,7 +147,7 @@ class TerminalNarrator:
     def doing(self, text: str) -> None:
         self._doing = text
 
-    def picture(self, picture: Picture) -> None:
+    def picture(self, picture: DemoPicture) -> None:
         self._picture = picture
 
     def end(self) -> None:
@@ -181,7 +181,7 @@ class TerminalNarrator:
             parts.append(Text.from_markup(_rates(picture)))
         return Padding(Group(*parts), (1, 2, 0, 2))
 
-    def _state_text(self, name: str, picture: Picture) -> str:
+    def _state_text(self, name: str, picture: DemoPicture) -> str:
         state = picture.processes[name]
         missing = picture.missing.get(name, 0)
         if state == "running" and missing:
@@ -189,7 +189,7 @@ class TerminalNarrator:
         return _STATE_TEXTS.get(state, state)
 
 
-def _rates(picture: Picture) -> str:
+def _rates(picture: DemoPicture) -> str:
     rates = list(picture.per_second)
     rate = round(sum(rates[-4:]) / len(rates[-4:])) if rates else 0
     return (

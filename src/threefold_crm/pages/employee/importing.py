@@ -28,11 +28,11 @@ from threefold_crm.exchange import (
     value_counts,
     value_questions,
 )
-from threefold_crm.exchange.import_choices import Choices
+from threefold_crm.exchange.import_choices import ImportChoices
 from threefold_crm.exchange.import_plan import UNKNOWN_CURRENCY
 from threefold_crm.exchange.ticket_plan import INCOMPLETE
 from threefold_crm.exchange.value_counts import NOTHING
-from threefold_crm.exchange.value_questions import ValueColumn
+from threefold_crm.exchange.value_questions import SurveyedColumn
 from threefold_crm.model import opt_outs, permissions
 from threefold_crm.model.errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, FieldType, RecordType
@@ -120,7 +120,7 @@ async def _upload(request: Request, ctx: RequestContext, file: UploadFile, texts
 
     async def work(tx: Tx) -> Reply:
         row = await imports.upload(tx, kind, file.filename or "", opened)
-        await imports.announce(tx, row["id"], "check", Choices(options={"bad_rows": "skip", "confirm": "all"}))
+        await imports.announce(tx, row["id"], "check", ImportChoices(options={"bad_rows": "skip", "confirm": "all"}))
         stored.append(row["id"])
         return redirect_reply(f"/import/{row['id']}")
 
@@ -219,13 +219,13 @@ def _columns(row: Row, sample: Sequence[Sequence[str]], sent: Mapping[str, str])
     ]
 
 
-def _choices(row: Row, texts: Mapping[str, str], meanings: Mapping[str, Mapping[str, str]]) -> Choices:
+def _choices(row: Row, texts: Mapping[str, str], meanings: Mapping[str, Mapping[str, str]]) -> ImportChoices:
     """Read the user's choices from the form of an import.
 
     The form's ``map.<number>`` is the field for a column; an empty value skips the column.
     """
     chosen = [texts.get(f"map.{at}", _UNANSWERED) for at in range(len(row["header"]))]
-    return Choices(
+    return ImportChoices(
         columns=[None if each == _UNANSWERED else each for each in chosen],
         duplicates=texts.get("duplicates"),
         options={name: texts[name] for name in import_kinds.OPTIONS if texts.get(name)},
@@ -301,7 +301,7 @@ async def _values_context(connection: Connection, row: Row, sent: Mapping[str, s
     }
 
 
-async def _value_columns(connection: Connection, row: Row) -> list[ValueColumn]:
+async def _value_columns(connection: Connection, row: Row) -> list[SurveyedColumn]:
     survey = await import_choices.with_remembered(connection, await import_choices.survey_of(connection, row))
     return await asyncio.to_thread(value_questions.value_columns, survey)
 

@@ -13,7 +13,7 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.output.words import plural
 from threefold_crm.mail_in import accepted_lists, html_view, senders, set_aside, stored
-from threefold_crm.mail_in.filing import Outcome
+from threefold_crm.mail_in.filing import MailOutcome
 from threefold_crm.mail_in.mailbox import REPORT_INTERVAL_S
 from threefold_crm.pages.downloads import picture_lock
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
@@ -135,7 +135,7 @@ async def file_anyway(request: Request, ctx: CurrentContext, message: str) -> Re
 
     async def work(tx: Tx) -> Reply:
         filed = await set_aside.file_anyway(tx, id_, customer)
-        text = "Filed as an issue." if filed.outcome is Outcome.ISSUE else "Added to the issue."
+        text = "Filed as an issue." if filed.outcome is MailOutcome.ISSUE else "Added to the issue."
         return redirect_reply(f"/records/{filed.record_kind}/{filed.record_id}", text)
 
     return to_response(await ctx.write(work))

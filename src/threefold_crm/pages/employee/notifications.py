@@ -8,7 +8,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
-from threefold_crm.datalog.presence import WRITING, Visit
+from threefold_crm.datalog.presence import WRITING, CaseVisit
 from threefold_crm.mail_in import stored
 from threefold_crm.model.errors import Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
@@ -159,7 +159,7 @@ async def writing(request: Request, ctx: CurrentContext, kind: str, record: str)
     user = _user(ctx.actor)
     case_of(kind)
     is_writing = text_fields(await form_of(request)).get("writing") == "true"
-    services_of(request).live.announce(Visit(id_of(record), user, ctx.actor.name, WRITING), present=is_writing)
+    services_of(request).live.announce(CaseVisit(id_of(record), user, ctx.actor.name, WRITING), present=is_writing)
     return Response(status_code=204)
 
 

@@ -30,9 +30,9 @@ from threefold_crm.pages.staff import error_alert, require_administrator, requir
 from threefold_crm.readiness.damage import amounts, entered, estimates, model, situation
 from threefold_crm.readiness.damage.amounts import HOUR_S
 from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, ORDER_TIMES, text_of
-from threefold_crm.readiness.damage.estimates import PRODUCT_ROWS, SOURCES, Damage
-from threefold_crm.readiness.damage.model import LOSSES, Estimate, Share
-from threefold_crm.readiness.damage.situation import Situation
+from threefold_crm.readiness.damage.estimates import PRODUCT_ROWS, SOURCES, EstimatedDamage
+from threefold_crm.readiness.damage.model import LOSSES, DamageEstimate, Share
+from threefold_crm.readiness.damage.situation import OutageSituation
 from threefold_crm.readiness.incidents import opening, timeline
 from threefold_crm.readiness.outreach import audience
 from threefold_crm.records import related
@@ -64,7 +64,7 @@ class NamedShare:
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class CostComparison:
     """The estimated and the actual cost of an item. None: there is no such figure."""
 
     label: str
@@ -73,7 +73,7 @@ class Comparison:
     actual: int | None
 
 
-async def named_shares(connection: Connection, estimate: Estimate, by: str, limit: int) -> list[NamedShare]:
+async def named_shares(connection: Connection, estimate: DamageEstimate, by: str, limit: int) -> list[NamedShare]:
     """Return the largest shares of an estimate, with the names of their customers or products.
 
     ``by`` is "customer" or "product". The names are today's, so an erased person has none.
@@ -86,11 +86,11 @@ async def named_shares(connection: Connection, estimate: Estimate, by: str, limi
     return [NamedShare(*names.get(share.key, (f"Deleted {by}", "")), share) for share in shares]
 
 
-def comparisons(damage: Damage) -> list[Comparison]:
+def comparisons(damage: EstimatedDamage) -> list[CostComparison]:
     rows = []
     for item, label in LOSSES.items():
         estimated, actual = damage.estimate.sums(item) if damage.estimate else {}, damage.actual(item)
-        rows += [Comparison(label, each, estimated.get(each), actual.get(each)) for each in {**estimated, **actual}]
+        rows += [CostComparison(label, each, estimated.get(each), actual.get(each)) for each in {**estimated, **actual}]
     return sorted(rows, key=lambda row: row.currency)
 
 
@@ -99,7 +99,7 @@ def shares_csv(by: str, rows: Sequence[NamedShare]) -> bytes:
     return _csv([head, *map(_share_cells, rows)])
 
 
-def items_csv(damage: Damage, estimate: Estimate) -> bytes:
+def items_csv(damage: EstimatedDamage, estimate: DamageEstimate) -> bytes:
     """The lines with their formulas, the actual costs and the assumptions."""
     rows: list[_Cells] = [("part", "item", "detail", "currency", "cents")]
     for line in estimate.lines:
@@ -154,7 +154,7 @@ class Subject:
     def path(self) -> str:
         return INCIDENT.format(incident=self.incident) if self.incident else PLAN
 
-    async def situation(self, connection: Connection) -> Situation:
+    async def situation(self, connection: Connection) -> OutageSituation:
         if self.incident:
             return await situation.of_incident(connection, self.incident)
         return await situation.of_plan(connection, USUAL_OUTAGE_S)
@@ -265,7 +265,7 @@ async def _costs_page(
     return _form(request, "cost", context, error)
 
 
-async def cost_titles(connection: Connection, found: Situation) -> related.Titles:
+async def cost_titles(connection: Connection, found: OutageSituation) -> related.Titles:
     """The names of the accounts and products of the costs."""
     columns = {"accounts": "account_id", "products": "product_id"}
     wanted = {kind: [cost[column] for cost in found.costs if cost[column]] for kind, column in columns.items()}
@@ -343,7 +343,7 @@ async def compute_again(request: Request, ctx: CurrentContext, incident: str) ->
     return to_response(await ctx.write(work))
 
 
-async def _damage(connection: Connection, subject: Subject, outage: str) -> Damage:
+async def _damage(connection: Connection, subject: Subject, outage: str) -> EstimatedDamage:
     """Estimate the damage of the incident, or for the plan that of an outage of the typed length.
 
     Raises Invalid if that length is invalid.
@@ -357,7 +357,7 @@ async def _damage(connection: Connection, subject: Subject, outage: str) -> Dama
     return await estimates.for_plan(connection, seconds)
 
 
-async def _figures(connection: Connection, damage: Damage, rows: int) -> dict[str, Any]:
+async def _figures(connection: Connection, damage: EstimatedDamage, rows: int) -> dict[str, Any]:
     estimate = damage.estimate
     tables = {
         by: await named_shares(connection, estimate, by, rows) if estimate else [] for by in ("customer", "product")

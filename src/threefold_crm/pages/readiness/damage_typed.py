@@ -16,7 +16,7 @@ from threefold_crm.pages import durations
 from threefold_crm.pages.formatting import amount
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.readiness.damage.amounts import DAY_S, HOUR_S
-from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, MAX_CENTS, Assumption, Unit, Value, text_of
+from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, MAX_CENTS, AssumedValue, Assumption, Unit, text_of
 from threefold_crm.readiness.damage.model import LOSSES
 
 MAX_LABEL: Final = 200
@@ -34,7 +34,7 @@ def outage_seconds(text: str) -> int:
     return seconds
 
 
-def assumptions(sent: Mapping[str, str], currency: str) -> dict[str, Value]:
+def assumptions(sent: Mapping[str, str], currency: str) -> dict[str, AssumedValue]:
     """The filled fields. An amount without a currency is in ``currency``. Raises Invalid."""
     values, wrong = {}, {}
     for name, assumption in ASSUMPTIONS.items():
@@ -48,7 +48,7 @@ def assumptions(sent: Mapping[str, str], currency: str) -> dict[str, Value]:
     return values
 
 
-def field_text(unit: Unit, value: Value) -> str:
+def field_text(unit: Unit, value: AssumedValue) -> str:
     """The text of a form field, which `assumptions` reads as the same value."""
     if unit is Unit.AMOUNT:
         return f"{amount(value.number)} {value.currency}"
@@ -76,19 +76,19 @@ def cost(sent: Mapping[str, str], currency: str) -> dict[str, Any]:
     return values | {"actual": bool(item), "item": item or "other", "cents": money.number, "currency": money.currency}
 
 
-def _value(assumption: Assumption, text: str, currency: str) -> Value:
+def _value(assumption: Assumption, text: str, currency: str) -> AssumedValue:
     match assumption.unit:
         case Unit.AMOUNT:
             written = read_amount(text)
-            value = Value(written.cents, currency if written.fits(currency) else written.currency)
+            value = AssumedValue(written.cents, currency if written.fits(currency) else written.currency)
         case Unit.PERCENT:
-            value = Value(_percent(text))
+            value = AssumedValue(_percent(text))
         case Unit.DURATION:
-            value = Value(_seconds(text))
+            value = AssumedValue(_seconds(text))
         case Unit.COUNT | Unit.ORDER_TIMES:
-            value = Value(read_whole(text))
+            value = AssumedValue(read_whole(text))
     if not assumption.minimum <= value.number <= assumption.maximum:
-        low, high = (Value(limit, value.currency) for limit in (assumption.minimum, assumption.maximum))
+        low, high = (AssumedValue(limit, value.currency) for limit in (assumption.minimum, assumption.maximum))
         raise InvalidValue(f"must be from {text_of(assumption.unit, low)} to {text_of(assumption.unit, high)}")
     return value
 

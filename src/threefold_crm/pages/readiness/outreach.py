@@ -32,8 +32,8 @@ from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.incidents.timeline import add_entry
 from threefold_crm.readiness.outreach import audience, messages, results, texts
 from threefold_crm.readiness.outreach import audience as scopes
-from threefold_crm.readiness.outreach.audience import Audience, Scope
-from threefold_crm.readiness.outreach.messages import Draft, Wording
+from threefold_crm.readiness.outreach.audience import Audience, IncidentScope
+from threefold_crm.readiness.outreach.messages import OutreachDraft, Wording
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.readiness.plan import placeholders
 from threefold_crm.readiness.plan.scripts import approved_scripts
@@ -72,7 +72,7 @@ def chosen_products(form: FormData) -> list[UUID]:
     return [found for each in form.getlist("product") if (found := id_or_none(str(each)))]
 
 
-async def scope_from(connection: Connection, form: FormData) -> Scope:
+async def scope_from(connection: Connection, form: FormData) -> IncidentScope:
     """Read from the form whom an incident affects.
 
     Raises Invalid for a name that matches nothing, because a typing error would leave customers out.
@@ -87,7 +87,7 @@ async def scope_from(connection: Connection, form: FormData) -> Scope:
     if wrong:
         raise Invalid("the scope is not saved", wrong, hint=_HINT)
     products = tuple(sorted({*chosen_products(form), *map(UUID, read["products"])}))
-    return Scope(products, tuple(read["countries"]), tuple(read["cities"]), form.get("open_issues") == "true")
+    return IncidentScope(products, tuple(read["countries"]), tuple(read["cities"]), form.get("open_issues") == "true")
 
 
 def _items(text: str) -> list[str]:
@@ -150,7 +150,7 @@ def translations(sent: Mapping[str, str], scripts: Sequence[Row]) -> dict[str, R
     return chosen
 
 
-def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> Draft:
+def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> OutreachDraft:
     """Read the draft of a message from the form: approved scripts, or a text of its own. Raises Invalid."""
     if sent.get("script"):
         main = next((each for each in scripts if str(each["id"]) == sent["script"]), None)
@@ -162,7 +162,7 @@ def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> Draft:
         if wrong := texts.problems(subject, body):
             raise Invalid("the message is not complete", wrong, hint=_HINT)
         chosen = (texts.Text("", subject, body),)
-    return Draft(chosen, per_minute_from(sent) or messages.DEFAULT_PER_MINUTE, sent.get("waves") != "release")
+    return OutreachDraft(chosen, per_minute_from(sent) or messages.DEFAULT_PER_MINUTE, sent.get("waves") != "release")
 
 
 def digest_of(wording: Wording) -> str:
@@ -206,7 +206,7 @@ async def form_context(connection: Connection, incident: Row, sent: Mapping[str,
     }
 
 
-async def _read(connection: Connection, context: Mapping[str, Any]) -> tuple[Draft, Wording]:
+async def _read(connection: Connection, context: Mapping[str, Any]) -> tuple[OutreachDraft, Wording]:
     """Read the draft of a message from the sent form, and add the incident's values and scope.
 
     Raises Invalid if the draft is invalid, or uses a placeholder for which the incident has no suitable value.

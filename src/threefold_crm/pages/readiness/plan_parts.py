@@ -41,7 +41,7 @@ from threefold_crm.readiness.plan import (
     versions,
 )
 from threefold_crm.readiness.plan.contents import findings_of, is_draft
-from threefold_crm.readiness.plan.parts import BOARD, MAX_SCRIPT_LENGTH, PARTS, SCENARIOS, SCRIPTS, STEPS, Part
+from threefold_crm.readiness.plan.parts import BOARD, MAX_SCRIPT_LENGTH, PARTS, SCENARIOS, SCRIPTS, STEPS, PlanPart
 from threefold_crm.readiness.plan.printed import document_of
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx, no_content
 from threefold_crm.services import edge_services_of, is_desk
@@ -83,11 +83,11 @@ async def history_tab(request: Request, ctx: RequestContext, page: int = 1) -> R
     return render_tab(request, "plan_history.html", context)
 
 
-async def _part_of(request: Request) -> Part:
+async def _part_of(request: Request) -> PlanPart:
     return PARTS[request.url.path.split("/")[2]]
 
 
-APart = Annotated[Part, Depends(_part_of)]
+APart = Annotated[PlanPart, Depends(_part_of)]
 
 
 @_of_part.get("")
@@ -121,7 +121,7 @@ async def edit_form(request: Request, ctx: CurrentContext, part: APart, entry: s
 async def _form(
     request: Request,
     ctx: RequestContext,
-    part: Part,
+    part: PlanPart,
     texts: Mapping[str, str],
     *,
     entry: str = "",
@@ -152,7 +152,7 @@ async def edit(request: Request, ctx: CurrentContext, part: APart, entry: str) -
     return await _save(request, ctx, part, entry)
 
 
-async def _save(request: Request, ctx: RequestContext, part: Part, entry: str) -> Response:
+async def _save(request: Request, ctx: RequestContext, part: PlanPart, entry: str) -> Response:
     require_administrator(ctx.actor)
     texts = await forms.fields(request)
     try:
@@ -170,7 +170,7 @@ async def _save(request: Request, ctx: RequestContext, part: Part, entry: str) -
     return to_response(await ctx.write(work))
 
 
-def _next_page(part: Part, row: Row, *, another: bool) -> str:
+def _next_page(part: PlanPart, row: Row, *, another: bool) -> str:
     if another:
         return f"/plan/{part.name}/new" + (f"?scenario={row['scenario']}" if "scenario" in row else "")
     if part is SCRIPTS:

@@ -28,7 +28,7 @@ class Unit(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class AssumedValue:
     """The value of one assumption. ``currency`` is set only for amounts."""
 
     number: int
@@ -45,7 +45,7 @@ class Assumption:
 
 
 @dataclass(frozen=True, slots=True)
-class Company:
+class CompanyFigures:
     """What the defaults are derived from. ``sales_days``: the days since the first won deal, including both ends."""
 
     currency: str = "EUR"
@@ -117,22 +117,22 @@ ASSUMPTIONS: Final = {
 }
 
 
-def defaults(company: Company, outage_seconds: int) -> dict[str, Value]:
+def defaults(company: CompanyFigures, outage_seconds: int) -> dict[str, AssumedValue]:
     return {
-        "history_days": Value(min(max(company.sales_days, MIN_HISTORY_DAYS), HISTORY_DAYS)),
-        "office_only": Value(0),
-        "other_orders": Value(0, company.currency),
-        "lost_share": Value(2_000),
-        "credit_share": Value(1_000),
-        "credit_flat": Value(25_00, company.currency),
-        "catch_up": Value(outage_seconds),
-        "employees": Value(company.employees),
-        "idle_share": Value(5_000),
-        "responders": Value(min(company.employees, _RESPONDERS)),
-        "hourly_cost": Value(50_00, company.currency),
-        "working_day": Value(company.office_day_seconds),
-        "seats": Value(company.seats),
-        "seat_cost": Value(100_00, company.currency),
+        "history_days": AssumedValue(min(max(company.sales_days, MIN_HISTORY_DAYS), HISTORY_DAYS)),
+        "office_only": AssumedValue(0),
+        "other_orders": AssumedValue(0, company.currency),
+        "lost_share": AssumedValue(2_000),
+        "credit_share": AssumedValue(1_000),
+        "credit_flat": AssumedValue(25_00, company.currency),
+        "catch_up": AssumedValue(outage_seconds),
+        "employees": AssumedValue(company.employees),
+        "idle_share": AssumedValue(5_000),
+        "responders": AssumedValue(min(company.employees, _RESPONDERS)),
+        "hourly_cost": AssumedValue(50_00, company.currency),
+        "working_day": AssumedValue(company.office_day_seconds),
+        "seats": AssumedValue(company.seats),
+        "seat_cost": AssumedValue(100_00, company.currency),
     }
 
 
@@ -146,7 +146,9 @@ class Assumed:
     source: str
 
 
-def describe(values: Mapping[str, Value], plan: Mapping[str, Value], own: Mapping[str, Value]) -> tuple[Assumed, ...]:
+def describe(
+    values: Mapping[str, AssumedValue], plan: Mapping[str, AssumedValue], own: Mapping[str, AssumedValue]
+) -> tuple[Assumed, ...]:
     """List each assumption with its label, its value as text, and its source.
 
     ``values`` are the values that count. ``plan`` and ``own`` are those that were entered for the plan and for the
@@ -159,7 +161,7 @@ def describe(values: Mapping[str, Value], plan: Mapping[str, Value], own: Mappin
     )
 
 
-def text_of(unit: Unit, value: Value) -> str:
+def text_of(unit: Unit, value: AssumedValue) -> str:
     match unit:
         case Unit.AMOUNT:
             return money(value.number, value.currency)

@@ -11,7 +11,7 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model.errors import Invalid, Stale
-from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, Value
+from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, AssumedValue
 from threefold_crm.request_context import Connection, Row, Tx
 
 MAX_COSTS: Final = 200  # of one incident, or of the plan
@@ -21,7 +21,7 @@ MAX_COSTS: Final = 200  # of one incident, or of the plan
 class EnteredAssumptions:
     """The assumptions that were entered for the plan or an incident. ``version`` is 0 before the first change."""
 
-    values: Mapping[str, Value] = field(default_factory=dict)
+    values: Mapping[str, AssumedValue] = field(default_factory=dict)
     version: int = 0
 
 
@@ -32,11 +32,11 @@ async def assumptions(connection: Connection, incident: UUID | None) -> EnteredA
     row = await cursor.fetchone()
     if row is None:
         return EnteredAssumptions()
-    values = {name: Value(**value) for name, value in row["entered"].items() if name in ASSUMPTIONS}
+    values = {name: AssumedValue(**value) for name, value in row["entered"].items() if name in ASSUMPTIONS}
     return EnteredAssumptions(values, row["version"])
 
 
-async def set_assumptions(tx: Tx, incident: UUID | None, values: Mapping[str, Value], version: int) -> None:
+async def set_assumptions(tx: Tx, incident: UUID | None, values: Mapping[str, AssumedValue], version: int) -> None:
     """Replace the entered assumptions. Raises Stale if their current version is not ``version``."""
     cursor = await tx.connection.execute(
         """

@@ -25,8 +25,8 @@ from threefold_crm.model.errors import Conflict
 from threefold_crm.model.written_numbers import money
 from threefold_crm.readiness.damage import amounts, assumptions, model, situation
 from threefold_crm.readiness.damage import situation as pools
-from threefold_crm.readiness.damage.model import DELAYED, LOSSES, Basis, Cost, Estimate, Pool, Share
-from threefold_crm.readiness.damage.situation import Situation
+from threefold_crm.readiness.damage.model import DELAYED, LOSSES, Basis, Cost, DamageEstimate, Pool, Share
+from threefold_crm.readiness.damage.situation import OutageSituation
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, Row, Tx
 
@@ -40,14 +40,14 @@ PRODUCT_ROWS: Final = {model.NONE: "No product", model.REST: "All other products
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class EstimatedDamage:
     """The estimated damage of an incident or of an assumed outage, with the situation that it is about.
 
     ``estimate`` is None if the CRM has no data for one. ``fixed`` holds the stored estimates, newest first.
     """
 
-    situation: Situation
-    estimate: Estimate | None
+    situation: OutageSituation
+    estimate: DamageEstimate | None
     fixed: tuple[Row, ...] = ()
 
     @property
@@ -64,13 +64,13 @@ class Damage:
         return dict(sorted(found.items()))
 
 
-async def for_plan(connection: Connection, seconds: int) -> Damage:
+async def for_plan(connection: Connection, seconds: int) -> EstimatedDamage:
     """What an outage of that length would cost."""
     found = await situation.of_plan(connection, seconds)
-    return Damage(found, await _with_merges(connection, await _compute(connection, found)))
+    return EstimatedDamage(found, await _with_merges(connection, await _compute(connection, found)))
 
 
-async def for_incident(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Damage:
+async def for_incident(connection: Connection, incident_id: UUID, now: datetime | None = None) -> EstimatedDamage:
     """Return the damage of an incident: its newest stored estimate if it is resolved and has one, else a new one.
 
     This only reads, so it works on a standby. For ``now``, see `situation.of_incident`. Raises NotFound.
@@ -79,8 +79,8 @@ async def for_incident(connection: Connection, incident_id: UUID, now: datetime 
     fixed: list[Row] = []
     if found.times.final:
         fixed = await (await connection.execute(_FIXED, {"incident": incident_id, "limit": _MAX_LISTED})).fetchall()
-    estimate = Estimate.from_record(fixed[0]["estimate"]) if fixed else await _compute(connection, found)
-    return Damage(found, await _with_merges(connection, estimate), tuple(fixed))
+    estimate = DamageEstimate.from_record(fixed[0]["estimate"]) if fixed else await _compute(connection, found)
+    return EstimatedDamage(found, await _with_merges(connection, estimate), tuple(fixed))
 
 
 async def fix(tx: Tx, incident_id: UUID) -> None:
@@ -93,7 +93,7 @@ async def fix(tx: Tx, incident_id: UUID) -> None:
             await store(tx, incident_id)
 
 
-async def store(tx: Tx, incident_id: UUID) -> Estimate | None:
+async def store(tx: Tx, incident_id: UUID) -> DamageEstimate | None:
     """Compute and store the estimate of a resolved incident. Returns None if the CRM has no data for one.
 
     Raises Conflict if the incident is open.
@@ -109,7 +109,7 @@ async def store(tx: Tx, incident_id: UUID) -> Estimate | None:
     return estimate
 
 
-async def _compute(connection: Connection, found: Situation) -> Estimate | None:
+async def _compute(connection: Connection, found: OutageSituation) -> DamageEstimate | None:
     if found.is_empty:
         return None
     times, values = found.times, found.values
@@ -137,7 +137,7 @@ async def _compute(connection: Connection, found: Situation) -> Estimate | None:
     return model.estimate(basis, values, assumptions.describe(values, plan, own))
 
 
-async def _with_merges(connection: Connection, estimate: Estimate | None) -> Estimate | None:
+async def _with_merges(connection: Connection, estimate: DamageEstimate | None) -> DamageEstimate | None:
     """Add the share of a customer that was merged into another one to that one's share."""
     if estimate is None:
         return None
@@ -244,7 +244,7 @@ def exact(cents_by_currency: Mapping[str, int]) -> str:
     return " and ".join(money(cents, currency) for currency, cents in cents_by_currency.items())
 
 
-def _facts(damage: Damage, estimate: Estimate) -> FactList:
+def _facts(damage: EstimatedDamage, estimate: DamageEstimate) -> FactList:
     state = f"Counted up to {damage.situation.times.judged_at:%-d %b %Y, %H:%M} UTC; not fixed yet"
     if damage.fixed:
         state = f"Fixed on {damage.fixed[0]['created_at']:%-d %b %Y, %H:%M} UTC"
@@ -260,7 +260,7 @@ def _facts(damage: Damage, estimate: Estimate) -> FactList:
     )
 
 
-def _actual_costs(damage: Damage) -> tuple[Block, ...]:
+def _actual_costs(damage: EstimatedDamage) -> tuple[Block, ...]:
     rows = tuple(
         (label, exact(damage.estimate.sums(item) if damage.estimate else {}) or "None", exact(actual))
         for item, label in LOSSES.items()
@@ -269,7 +269,7 @@ def _actual_costs(damage: Damage) -> tuple[Block, ...]:
     return (Subheading("Actual costs"), DocumentTable(("Item", "Estimated", "Actual"), rows)) if rows else ()
 
 
-async def _products(connection: Connection, estimate: Estimate) -> DocumentTable:
+async def _products(connection: Connection, estimate: DamageEstimate) -> DocumentTable:
     shares = model.largest(estimate.products, _PRODUCTS)
     titles = await related.titles(connection, {"products": ids_of(shares)})
     names = PRODUCT_ROWS | {str(id_): title for id_, title in titles.items()}

@@ -13,7 +13,7 @@ from typing import Any, Final
 from threefold.kernel.output.words import plural
 from threefold_crm.model.written_numbers import money
 from threefold_crm.readiness.damage.amounts import DAY_S, HOUR_S, WHOLE, allocate, divide, duration, percent
-from threefold_crm.readiness.damage.assumptions import Assumed, Value
+from threefold_crm.readiness.damage.assumptions import Assumed, AssumedValue
 
 DELAYED: Final = "delayed_orders"  # not a loss
 LOSSES: Final = {
@@ -72,7 +72,7 @@ class Basis:
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class DamageLine:
     """One item of an estimate, with its amount and its formula.
 
     ``cents`` is None if the CRM has no data for the line. ``formula`` then says what is missing.
@@ -102,12 +102,12 @@ class Share:
 
 
 @dataclass(frozen=True, slots=True)
-class Estimate:
+class DamageEstimate:
     """The database keeps this form for resolved incidents, so its field names are part of a format."""
 
     outage_seconds: int
     response_seconds: int
-    lines: tuple[Line, ...]
+    lines: tuple[DamageLine, ...]
     customers: tuple[Share, ...]
     products: tuple[Share, ...]
     assumptions: tuple[Assumed, ...] = ()
@@ -130,7 +130,7 @@ class Estimate:
         return self.sums(DELAYED)
 
     @property
-    def gaps(self) -> list[Line]:
+    def gaps(self) -> list[DamageLine]:
         """The losses that the total leaves out."""
         return [line for line in self.lines if line.cents is None and line.item in LOSSES]
 
@@ -142,12 +142,12 @@ class Estimate:
         return dict(sorted(found.items()))
 
     @classmethod
-    def from_record(cls, record: Mapping[str, Any]) -> Estimate:
+    def from_record(cls, record: Mapping[str, Any]) -> DamageEstimate:
         """The inverse of `dataclasses.asdict`."""
         return cls(
             record["outage_seconds"],
             record["response_seconds"],
-            tuple(Line(**each) for each in record["lines"]),
+            tuple(DamageLine(**each) for each in record["lines"]),
             tuple(Share(**each) for each in record["customers"]),
             tuple(Share(**each) for each in record["products"]),
             tuple(Assumed(**each) for each in record["assumptions"]),
@@ -155,16 +155,16 @@ class Estimate:
         )
 
 
-_Values = Mapping[str, Value]
-_Part = tuple[Line, Pool]
+_Values = Mapping[str, AssumedValue]
+_Part = tuple[DamageLine, Pool]
 _UNATTRIBUTED: Final = Pool(0, 0)
 _COLUMN_OF: Final = {"lost_orders": "lost_orders", "credits": "credits", DELAYED: "delayed"}
 
 
-def estimate(basis: Basis, values: _Values, described: tuple[Assumed, ...] = ()) -> Estimate:
+def estimate(basis: Basis, values: _Values, described: tuple[Assumed, ...] = ()) -> DamageEstimate:
     """Compute the lines of an estimate and its shares by customer and product. ``values`` has each assumption."""
     parts = [*_orders(basis, values), *_credits(basis, values), *_staff(basis, values), *_other(basis.costs)]
-    return Estimate(
+    return DamageEstimate(
         basis.outage_seconds,
         basis.response_seconds,
         tuple(line for line, _ in parts),
@@ -213,11 +213,11 @@ def _orders(basis: Basis, values: _Values) -> Iterator[_Part]:
     if not sources:
         deal = "deal with a value and a date" if basis.undated_deals else "deal with a value"
         missing = f"no {deal} was won in {days}" if basis.history_seconds else f"no office hours in {days}"
-        yield Line("lost_orders", "Lost orders", other.currency, None, missing), _UNATTRIBUTED
+        yield DamageLine("lost_orders", "Lost orders", other.currency, None, missing), _UNATTRIBUTED
     for suffix, currency, pool, period, rate in sources:
         for item, label, part in (("lost_orders", "Lost orders", share), (DELAYED, "Delayed orders", WHOLE - share)):
             cents = divide(pool.cents * basis.selling_seconds * part, period * WHOLE)
-            yield Line(item, label + suffix, currency, cents, _TIMES.join((rate, outage, percent(part)))), pool
+            yield DamageLine(item, label + suffix, currency, cents, _TIMES.join((rate, outage, percent(part)))), pool
 
 
 def _credits(basis: Basis, values: _Values) -> Iterator[_Part]:
@@ -225,12 +225,12 @@ def _credits(basis: Basis, values: _Values) -> Iterator[_Part]:
     for currency, pool in sorted(basis.priced.items()):
         prices = f"{money(pool.cents, currency)} (product prices of {plural(pool.count, 'late issue')})"
         cents = divide(pool.cents * share, WHOLE)
-        yield Line("credits", label, currency, cents, prices + _TIMES + percent(share)), pool
+        yield DamageLine("credits", label, currency, cents, prices + _TIMES + percent(share)), pool
     count = basis.unpriced.count
     if count or not basis.priced:
         formula = plural(count, "late issue") + _TIMES + money(flat.number, flat.currency)
         label += " without a price" if count else ""
-        yield Line("credits", label, flat.currency, count * flat.number, formula), basis.unpriced
+        yield DamageLine("credits", label, flat.currency, count * flat.number, formula), basis.unpriced
 
 
 def _staff(basis: Basis, values: _Values) -> Iterator[_Part]:
@@ -244,10 +244,10 @@ def _staff(basis: Basis, values: _Values) -> Iterator[_Part]:
         factors = [plural(people, "person", "people"), duration(worked), per_hour]
         factors += [percent(share)] if share != WHOLE else []
         cents = divide(people * worked * rate.number * share, HOUR_S * WHOLE)
-        yield Line("staff", label, rate.currency, cents, _TIMES.join(factors)), _UNATTRIBUTED
+        yield DamageLine("staff", label, rate.currency, cents, _TIMES.join(factors)), _UNATTRIBUTED
     seats, price, days = values["seats"].number, values["seat_cost"], -(-basis.response_seconds // DAY_S)
     formula = _TIMES.join((plural(seats, "seat"), plural(days, "started day"), money(price.number, price.currency)))
-    yield Line("seats", LOSSES["seats"], price.currency, seats * days * price.number, formula), _UNATTRIBUTED
+    yield DamageLine("seats", LOSSES["seats"], price.currency, seats * days * price.number, formula), _UNATTRIBUTED
 
 
 def _other(costs: Sequence[Cost]) -> Iterator[_Part]:
@@ -260,10 +260,10 @@ def _other(costs: Sequence[Cost]) -> Iterator[_Part]:
             products[cost.product] = products.get(cost.product, 0) + cost.cents
         pool = Pool(len(own), sum(cost.cents for cost in own), customers, products)
         formula = f"the sum of {plural(pool.count, 'cost')} entered by hand"
-        yield Line("other", LOSSES["other"], currency, pool.cents, formula), pool
+        yield DamageLine("other", LOSSES["other"], currency, pool.cents, formula), pool
 
 
-def _shares(lines: Iterable[tuple[Line, Mapping[str, int]]]) -> tuple[Share, ...]:
+def _shares(lines: Iterable[tuple[DamageLine, Mapping[str, int]]]) -> tuple[Share, ...]:
     parts = (
         (line.currency, key, {_COLUMN_OF.get(line.item, "other"): cents})
         for line, weights in lines

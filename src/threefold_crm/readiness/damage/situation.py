@@ -17,9 +17,9 @@ from uuid import UUID
 from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import policies, sla
 from threefold_crm.readiness.damage import assumptions, entered
-from threefold_crm.readiness.damage.assumptions import HISTORY_DAYS, Company, Value
+from threefold_crm.readiness.damage.assumptions import HISTORY_DAYS, AssumedValue, CompanyFigures
 from threefold_crm.readiness.damage.model import MAX_NAMED, NONE, REST, Pool
-from threefold_crm.readiness.outreach.audience import Scope, accounts_sql, scope_of
+from threefold_crm.readiness.outreach.audience import IncidentScope, accounts_sql, scope_of
 from threefold_crm.request_context import Connection, Row
 
 _EXACT_S: Final = 600  # a time that is still running is counted in whole minutes after this
@@ -100,7 +100,7 @@ _POOLS: Final = f"""
 """  # noqa: S608 - constants
 
 
-async def read_pools(connection: Connection, window: Window, scope: Scope) -> dict[str, dict[str, Pool]]:
+async def read_pools(connection: Connection, window: Window, scope: IncidentScope) -> dict[str, dict[str, Pool]]:
     """The pools "won", "undated", "priced" and "unpriced", by currency. The currency of the last one is empty.
 
     "undated" has the won deals whose day is unknown.
@@ -124,9 +124,9 @@ async def read_pools(connection: Connection, window: Window, scope: Scope) -> di
     return found
 
 
-def _conditions(scope: Scope) -> dict[str, str]:
+def _conditions(scope: IncidentScope) -> dict[str, str]:
     """A late issue was open during the outage, so the scope's condition of an open issue applies to deals only."""
-    places = Scope(countries=scope.countries, cities=scope.cities)
+    places = IncidentScope(countries=scope.countries, cities=scope.cities)
     return {
         "deals": "true" if scope.is_everyone else f"d.account_id IN ({accounts_sql(scope)})",
         "product": "i.product_id = ANY(%(scope_products)s::uuid[])" if scope.products else "true",
@@ -135,7 +135,7 @@ def _conditions(scope: Scope) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class Times:
+class OutageTimes:
     """The start and the durations of the outage that an estimate is for.
 
     ``judged_at`` is the time at which an open issue is taken to be still open. ``final`` says that the incident is
@@ -155,7 +155,7 @@ class Times:
 
 
 @dataclass(frozen=True, slots=True)
-class Situation:
+class OutageSituation:
     """The inputs of an estimate, except deals and issues.
 
     ``plan`` holds the assumptions that an incident inherits, and is empty for the plan itself. ``own`` holds those that
@@ -163,22 +163,22 @@ class Situation:
     """
 
     incident: UUID | None
-    times: Times
-    scope: Scope
-    company: Company
+    times: OutageTimes
+    scope: IncidentScope
+    company: CompanyFigures
     office: sla.Office
     has_data: bool
-    plan: Mapping[str, Value]
+    plan: Mapping[str, AssumedValue]
     own: entered.EnteredAssumptions
     costs: Sequence[Row]
 
     @property
-    def inherited(self) -> dict[str, Value]:
+    def inherited(self) -> dict[str, AssumedValue]:
         """The values of the assumptions that are not entered here."""
         return assumptions.defaults(self.company, self.times.outage_seconds) | dict(self.plan)
 
     @property
-    def values(self) -> dict[str, Value]:
+    def values(self) -> dict[str, AssumedValue]:
         return self.inherited | dict(self.own.values)
 
     @property
@@ -202,20 +202,22 @@ class Situation:
         return hashlib.sha256(json.dumps(inputs, sort_keys=True).encode()).hexdigest()
 
 
-async def of_plan(connection: Connection, seconds: int) -> Situation:
+async def of_plan(connection: Connection, seconds: int) -> OutageSituation:
     """An outage that begins now, or when the office next opens if orders arrive in office hours only."""
     own, office = await entered.assumptions(connection, None), await policies.office_of(connection)
     start = (await (await connection.execute("SELECT now() AS now")).fetchall())[0]["now"]
-    if own.values.get("office_only", Value(0)).number:
+    if own.values.get("office_only", AssumedValue(0)).number:
         spans = office.spans(start)
         opening, following = next(spans)[0], next(spans)[0]
         start = opening if opening > start else following
-    times = Times(start, seconds, seconds, start + timedelta(seconds=seconds))
+    times = OutageTimes(start, seconds, seconds, start + timedelta(seconds=seconds))
     company, has_data = await _company(connection, None, start.date(), office)
-    return Situation(None, times, Scope(), company, office, has_data, {}, own, await entered.costs(connection, None))
+    return OutageSituation(
+        None, times, IncidentScope(), company, office, has_data, {}, own, await entered.costs(connection, None)
+    )
 
 
-async def of_incident(connection: Connection, incident: UUID, now: datetime | None = None) -> Situation:
+async def of_incident(connection: Connection, incident: UUID, now: datetime | None = None) -> OutageSituation:
     """Read the inputs of an incident's estimate.
 
     ``now`` is the time up to which an open incident counts; the default is the database's time. Raises NotFound.
@@ -231,16 +233,16 @@ async def of_incident(connection: Connection, incident: UUID, now: datetime | No
     company, has_data = await _company(connection, incident, times.start.date(), office)
     plan, own = await entered.assumptions(connection, None), await entered.assumptions(connection, incident)
     scope, costs = await scope_of(connection, incident), await entered.costs(connection, incident)
-    return Situation(incident, times, scope, company, office, has_data, plan.values, own, costs)
+    return OutageSituation(incident, times, scope, company, office, has_data, plan.values, own, costs)
 
 
-def _times(incident: Row) -> Times:
+def _times(incident: Row) -> OutageTimes:
     start, restored_at, final = incident["began_at"], incident["restored_at"], incident["state"] != "open"
     response = _seconds(start, (incident["resolved_at"] if final else None) or incident["now"])
     if not final and response > _EXACT_S:
         response -= response % 60
     outage = _seconds(start, restored_at) if restored_at else response
-    return Times(start, outage, max(response, outage), incident["now"], final, restored_at is not None)
+    return OutageTimes(start, outage, max(response, outage), incident["now"], final, restored_at is not None)
 
 
 def _seconds(start: datetime, end: datetime) -> int:
@@ -249,10 +251,10 @@ def _seconds(start: datetime, end: datetime) -> int:
 
 async def _company(
     connection: Connection, incident: UUID | None, day: date, office: sla.Office
-) -> tuple[Company, bool]:
+) -> tuple[CompanyFigures, bool]:
     row = (await (await connection.execute(_COMPANY, {"incident": incident})).fetchall())[0]
     opens, closes = (datetime.combine(day, time) for time in (office.opens, office.closes))
-    company = Company(
+    company = CompanyFigures(
         currency=row["currency"],
         employees=row["employees"],
         seats=row["unlocked_seats"] if incident else row["agreed_seats"],

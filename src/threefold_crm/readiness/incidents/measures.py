@@ -36,7 +36,7 @@ class Milestone:
 
 
 @dataclass(frozen=True, slots=True)
-class Loss:
+class MeasuredLoss:
     """Says whether an incident lost confirmed changes.
 
     ``changes`` is their number, which is 0 or not known (None). ``text`` gives the reason.
@@ -49,7 +49,7 @@ class Loss:
 @dataclass(frozen=True, slots=True)
 class Measures:
     times: Mapping[str, Milestone]
-    loss: Loss
+    loss: MeasuredLoss
     rto_seconds: int | None
     rpo_seconds: int | None
 
@@ -97,7 +97,7 @@ def _first(entries: Sequence[Row], kind: str, **data: object) -> datetime | None
     return next((each["at"] for each in matching), None)
 
 
-def loss_of(entries: Sequence[Row]) -> Loss:
+def loss_of(entries: Sequence[Row]) -> MeasuredLoss:
     """No change is lost only if the facts of every completed switch show it."""
     switches: dict[str, list[Mapping[str, Any]]] = {}
     for entry in entries:
@@ -105,21 +105,27 @@ def loss_of(entries: Sequence[Row]) -> Loss:
             switches.setdefault(str(entry["data"].get("number")), []).append(entry["data"])
     losses = [_loss_in(steps) for steps in switches.values() if any(each.get("step") == "serving" for each in steps)]
     if not losses:
-        return Loss(None, "Not known: the timeline has no completed switch to another site.")
+        return MeasuredLoss(None, "Not known: the timeline has no completed switch to another site.")
     return next((each for each in losses if each.changes is None), losses[0])
 
 
-def _loss_in(steps: Sequence[Mapping[str, Any]]) -> Loss:
+def _loss_in(steps: Sequence[Mapping[str, Any]]) -> MeasuredLoss:
     facts = {name: value for step in steps for name, value in step.items() if value is not None}
     if facts.get("durability") == "async":
-        return Loss(None, "Not known: with durability = async, changes are confirmed before they are on two stores.")
+        return MeasuredLoss(
+            None, "Not known: with durability = async, changes are confirmed before they are on two stores."
+        )
     if facts.get("without_quorum") == "spool":
-        return Loss(None, "Not known: with without_quorum = spool, changes may have been only at the lost site.")
+        return MeasuredLoss(
+            None, "Not known: with without_quorum = spool, changes may have been only at the lost site."
+        )
     if facts.get("accepted_loss"):
-        return Loss(None, "Not known: with a limit on the wait, work may have gone on unprotected at the lost site.")
+        return MeasuredLoss(
+            None, "Not known: with a limit on the wait, work may have gone on unprotected at the lost site."
+        )
     if facts.get("durability") != "sync":
-        return Loss(None, "Not known: the timeline does not say whether commits waited for the stores.")
-    return Loss(0, "None: commits waited for two stores, and the new site replayed their log to its end.")
+        return MeasuredLoss(None, "Not known: the timeline does not say whether commits waited for the stores.")
+    return MeasuredLoss(0, "None: commits waited for two stores, and the new site replayed their log to its end.")
 
 
 def time_text(at: datetime | None) -> str:

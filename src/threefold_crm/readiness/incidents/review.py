@@ -81,7 +81,7 @@ async def complete_review(tx: Tx, incident_id: UUID) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Review:
+class ReviewContents:
     incident: Row
     entries: list[Row]
     measures: Measures
@@ -89,7 +89,9 @@ class Review:
     outreach: Mapping[str, Any]
 
 
-async def read(connection: Connection, incident: Row, objectives: Mapping[str, int | None] | None = None) -> Review:
+async def read(
+    connection: Connection, incident: Row, objectives: Mapping[str, int | None] | None = None
+) -> ReviewContents:
     """Read what the review of an incident shows: its timeline, measures, actions and outreach.
 
     ``objectives`` are those of the plan, if the caller has already read them.
@@ -98,7 +100,7 @@ async def read(connection: Connection, incident: Row, objectives: Mapping[str, i
     entries = await timeline.entries_of(connection, incident["id"])
     told = await outreach.figures(connection, incident["id"])
     actions = await steps.steps_of(connection, incident["id"], of_review=True)
-    return Review(incident, entries, measure(incident, entries, told, objectives), actions, told)
+    return ReviewContents(incident, entries, measure(incident, entries, told, objectives), actions, told)
 
 
 async def figures(connection: Connection, incident: Row) -> dict[str, Any]:
@@ -128,7 +130,7 @@ def _step(row: Row) -> dict[str, Any]:
 
 
 async def document(
-    connection: Connection, review: Review, estimate: DocumentSection, *, with_timeline: bool
+    connection: Connection, review: ReviewContents, estimate: DocumentSection, *, with_timeline: bool
 ) -> Document:
     """Build the printable document of an incident. ``estimate`` is its section about the damage."""
     incident = review.incident

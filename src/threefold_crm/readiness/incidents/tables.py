@@ -11,7 +11,7 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.readiness.incidents.entries import storable
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 _ADVISORY_LOCK_KEY: Final = 0x7EF041  # arbitrary; unique among the advisory locks of this database
 
@@ -23,7 +23,7 @@ async def lock(tx: Tx) -> None:
 
 def touch(tx: Tx, incident_id: UUID) -> None:
     """Make the open pages of the incident reload after the commit."""
-    tx.changed.add(Change("incidents", incident_id))
+    tx.changed.add(RecordChange("incidents", incident_id))
 
 
 async def find(connection: Connection, incident_id: UUID) -> Row | None:

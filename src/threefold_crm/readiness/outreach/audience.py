@@ -7,7 +7,7 @@ The stored scope says whom an incident affects. A contact is affected if every f
 - **country, city**: of the contact's account, or of an account that the contact is affiliated with.
 - **open issues**: the contact has one; with products, about one of these.
 
-The statements take `Scope.parameters`, whose names begin with ``scope_``.
+The statements take `IncidentScope.parameters`, whose names begin with ``scope_``.
 
 A message goes to the contacts in its scope, and to those who got an earlier message of the incident: a customer whose
 issue was closed meanwhile still gets the all-clear. Of several contacts with one address, the one in the earliest wave
@@ -43,7 +43,7 @@ _COUNTED: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Scope:
+class IncidentScope:
     products: tuple[UUID, ...] = ()
     countries: tuple[str, ...] = ()  # ISO codes in upper case
     cities: tuple[str, ...] = ()
@@ -51,7 +51,7 @@ class Scope:
 
     @property
     def is_everyone(self) -> bool:
-        return self == Scope()
+        return self == IncidentScope()
 
     @property
     def parameters(self) -> dict[str, Any]:
@@ -66,23 +66,23 @@ class Scope:
         return lists | {"open_issues": self.open_issues}
 
     @classmethod
-    def from_record(cls, record: Mapping[str, Any]) -> Scope:
+    def from_record(cls, record: Mapping[str, Any]) -> IncidentScope:
         products = tuple(UUID(str(each)) for each in record["products"])
         return cls(products, tuple(record["countries"]), tuple(record["cities"]), record["open_issues"])
 
 
-async def scope_of(connection: Connection, incident_id: UUID) -> Scope:
+async def scope_of(connection: Connection, incident_id: UUID) -> IncidentScope:
     """The scope of an incident. Until one is saved, the incident affects everyone."""
     cursor = await connection.execute("SELECT * FROM crm.incident_scopes WHERE incident_id = %s", [incident_id])
     row = await cursor.fetchone()
-    return Scope.from_record(row) if row else Scope()
+    return IncidentScope.from_record(row) if row else IncidentScope()
 
 
-async def save_scope(tx: Tx, incident_id: UUID, scope: Scope) -> None:
+async def save_scope(tx: Tx, incident_id: UUID, scope: IncidentScope) -> None:
     await tx.connection.execute(_SAVE, scope.parameters | {"incident": incident_id, "open": scope.open_issues})
 
 
-async def describe_scope(connection: Connection, scope: Scope) -> str:
+async def describe_scope(connection: Connection, scope: IncidentScope) -> str:
     """The scope in words, such as "customers in DE with an open issue"."""
     if scope.is_everyone:
         return "all customers"
@@ -94,12 +94,12 @@ async def describe_scope(connection: Connection, scope: Scope) -> str:
     return " ".join([*words, "with an open issue"] if scope.open_issues else words)
 
 
-def contacts_sql(scope: Scope) -> str:
+def contacts_sql(scope: IncidentScope) -> str:
     """A SELECT of ``id`` and ``account_id`` of the affected contacts, each once, without deleted and erased ones."""
     return f"SELECT c.id, c.account_id FROM crm.contacts c WHERE {EXISTING} AND {contact_condition(scope)}"
 
 
-def contact_condition(scope: Scope) -> str:
+def contact_condition(scope: IncidentScope) -> str:
     """The condition that the contact ``c`` is in the scope."""
     conditions = []
     if scope.open_issues:
@@ -112,7 +112,7 @@ def contact_condition(scope: Scope) -> str:
     return " AND ".join(conditions) or "true"
 
 
-def accounts_sql(scope: Scope) -> str:
+def accounts_sql(scope: IncidentScope) -> str:
     """A SELECT of the ``id`` of the affected accounts, each once. An account needs no contact to be affected."""
     conditions = ["a.deleted_at IS NULL", *filter(None, [_place(scope)])]
     if scope.open_issues or scope.products:
@@ -125,7 +125,7 @@ def accounts_sql(scope: Scope) -> str:
     return f"SELECT a.id FROM crm.accounts a WHERE {' AND '.join(conditions)}"
 
 
-def _place(scope: Scope) -> str:
+def _place(scope: IncidentScope) -> str:
     """The condition that the account ``a`` is in one of the places; empty if the scope names none."""
     return " AND ".join([_COUNTRY] * bool(scope.countries) + [_CITY] * bool(scope.cities))
 
@@ -178,7 +178,7 @@ class Audience:
     ``number`` is the number of the message within its incident. A message with this number need not exist yet.
     """
 
-    scope: Scope
+    scope: IncidentScope
     incident_id: UUID | None = None
     number: int = 0
 
@@ -194,7 +194,7 @@ class Audience:
 
 
 @dataclass(frozen=True, slots=True)
-class Preview:
+class AudiencePreview:
     """The numbers of an audience, which are shown before a message starts.
 
     ``counts`` has ``affected`` and its parts. ``waves`` and ``languages`` are about the contacts that will be told.
@@ -206,12 +206,12 @@ class Preview:
     languages: dict[str, tuple[int, UUID]]
 
 
-async def preview(connection: Connection, audience: Audience) -> Preview:
+async def preview(connection: Connection, audience: Audience) -> AudiencePreview:
     statement = (
         f'SELECT wave, language, left_out, count(*) AS contacts, min(id::text COLLATE "C")::uuid AS example'
         f" FROM ({audience.sql}) a GROUP BY wave, language, left_out ORDER BY wave, example"
     )
-    found = Preview(dict.fromkeys(["affected", *_COUNTED.values()], 0), dict.fromkeys(WAVES, 0), {})
+    found = AudiencePreview(dict.fromkeys(["affected", *_COUNTED.values()], 0), dict.fromkeys(WAVES, 0), {})
     async with connection.transaction(force_rollback=True):
         await connection.execute(_HASH_JOINS)
         rows = await (await connection.execute(statement.encode(), audience.parameters, prepare=False)).fetchall()
@@ -230,13 +230,13 @@ async def count_reachable(connection: Connection) -> dict[str, int]:
 
     The keys are ``affected``, ``will_be_told``, ``opted_out``, ``no_address`` and ``same_address``.
     """
-    counts = (await preview(connection, Audience(Scope()))).counts
+    counts = (await preview(connection, Audience(IncidentScope()))).counts
     return {name: count for name, count in counts.items() if name != "already_told"}
 
 
 async def write_recipients(tx: Tx, message: Row) -> None:
     """Replace the recipients that have no e-mail yet by those of the message's scope."""
-    audience = Audience(Scope.from_record(message["scope"]), message["incident_id"], message["number"])
+    audience = Audience(IncidentScope.from_record(message["scope"]), message["incident_id"], message["number"])
     values = audience.parameters | {"message": message["id"]}
     await tx.connection.execute("SET LOCAL statement_timeout = '10min'")
     await tx.connection.execute(_HASH_JOINS)
@@ -250,7 +250,7 @@ async def replace_lost_recipients(tx: Tx, message: UUID) -> bool:
     return bool((await tx.connection.execute(_REPLACE_LOST, {"message": message})).rowcount)
 
 
-async def values_for(connection: Connection, person: Row, scope: Scope) -> Row:
+async def values_for(connection: Connection, person: Row, scope: IncidentScope) -> Row:
     """The ``company``, ``product`` and ``issue`` of a contact, each None if it has none."""
     values = scope.parameters | {"person": person["id"], "account": person["account_id"]}
     return (await (await connection.execute(_VALUES, values)).fetchall())[0]

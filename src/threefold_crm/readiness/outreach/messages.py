@@ -17,9 +17,9 @@ from threefold_crm.readiness.incidents import opening
 from threefold_crm.readiness.incidents.timeline import add_entry
 from threefold_crm.readiness.outreach import audience, texts
 from threefold_crm.readiness.outreach import audience as scopes
-from threefold_crm.readiness.outreach.audience import Scope
+from threefold_crm.readiness.outreach.audience import IncidentScope
 from threefold_crm.readiness.outreach.texts import Text
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 DEFAULT_PER_MINUTE: Final = 60
 MAX_PER_MINUTE: Final = 6000
@@ -30,7 +30,7 @@ _TEST_NOTE: Final = "This is a test. In the e-mail to a customer, a link to opt 
 
 
 @dataclass(frozen=True, slots=True)
-class Draft:
+class OutreachDraft:
     """A message that is not started yet: its texts, and the options for sending it.
 
     The first of ``texts`` is for all languages that have no text of their own.
@@ -50,7 +50,7 @@ class Wording:
 
     texts: tuple[Text, ...]
     shared: Mapping[str, str]
-    scope: Scope
+    scope: IncidentScope
 
     async def for_person(self, connection: Connection, person: Row) -> tuple[str, str]:
         """The subject and the body. ``person``: from `outreach_mail.person_of`."""
@@ -77,7 +77,9 @@ async def wording_of(connection: Connection, message: Row) -> Wording:
     """The title stays as it was confirmed. The time of the next update follows the incident."""
     shared = message["shared"] | await shared_values(connection, message["incident_id"])
     shared["incident"] = message["shared"]["incident"]
-    return Wording(tuple(Text(**each) for each in message["texts"]), shared, Scope.from_record(message["scope"]))
+    return Wording(
+        tuple(Text(**each) for each in message["texts"]), shared, IncidentScope.from_record(message["scope"])
+    )
 
 
 async def of_incident(connection: Connection, incident_id: UUID) -> list[Row]:
@@ -109,7 +111,7 @@ async def obstacle(connection: Connection, incident: Row, newest: Row | None) ->
     return None
 
 
-async def start(tx: Tx, incident_id: UUID, draft: Draft, scope: Scope, number: int) -> bool:
+async def start(tx: Tx, incident_id: UUID, draft: OutreachDraft, scope: IncidentScope, number: int) -> bool:
     """Start the message with this number. False: it has been started with these texts already. Raises Conflict."""
     incident, earlier = await _lock_incident(tx, incident_id)
     stored = [asdict(each) for each in draft.texts]
@@ -209,7 +211,7 @@ async def note(tx: Tx, message: Row, event: str, text: str, **data: int) -> None
     """Write an entry of the incident's timeline."""
     about = {"message": message["number"], "event": event, **data}
     await add_entry(tx, message["incident_id"], "outreach", f"Message {message['number']}: {text}.", about)
-    tx.changed.add(Change(LIVE_KIND, message["incident_id"]))
+    tx.changed.add(RecordChange(LIVE_KIND, message["incident_id"]))
 
 
 async def _lock_incident(tx: Tx, incident_id: UUID) -> tuple[Row, list[Row]]:
@@ -236,7 +238,7 @@ async def _change(tx: Tx, incident_id: UUID, number: int, allowed: tuple[str, ..
 async def _cancel_waiting(tx: Tx, message: Row, reason: str) -> None:
     await outreach_mail.lock(tx)
     await tx.connection.execute(_CANCEL, [reason, message["id"]])
-    tx.changed.add(Change(queue.LIVE_KIND, UUID(int=0)))
+    tx.changed.add(RecordChange(queue.LIVE_KIND, UUID(int=0)))
 
 
 _SHARED: Final = """

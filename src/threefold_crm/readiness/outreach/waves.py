@@ -21,7 +21,7 @@ from threefold.kernel.errors import Unavailable
 from threefold_crm.mail_out import outreach_mail, queue, refusals
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.outreach import audience, messages, results
-from threefold_crm.request_context import Change, Row, Tx
+from threefold_crm.request_context import RecordChange, Row, Tx
 from threefold_crm.sql.database import Database
 
 _CATCH_UP: Final = timedelta(seconds=2)  # the loop runs about once a second
@@ -61,7 +61,7 @@ async def _advance(tx: Tx, message: Row) -> None:
     if not message["listed"]:
         await audience.write_recipients(tx, message)
         await tx.connection.execute("UPDATE crm.outreach_messages SET listed = true WHERE id = %s", [message["id"]])
-        tx.changed.add(Change(messages.LIVE_KIND, message["incident_id"]))
+        tx.changed.add(RecordChange(messages.LIVE_KIND, message["incident_id"]))
         return
     queued, held = (await (await tx.connection.execute(_UNTRIED, [message["id"]])).fetchall())[0].values()
     following = await messages.next_wave(tx.connection, message["id"])
@@ -106,7 +106,7 @@ async def _set(tx: Tx, message: Row, state: str, wave: int | None) -> None:
     await tx.connection.execute(
         "UPDATE crm.outreach_messages SET state = %s, wave = %s WHERE id = %s", [state, wave, message["id"]]
     )
-    tx.changed.add(Change(messages.LIVE_KIND, message["incident_id"]))
+    tx.changed.add(RecordChange(messages.LIVE_KIND, message["incident_id"]))
 
 
 async def _fill_queue(tx: Tx, message: Row, queued: int) -> None:

@@ -8,18 +8,18 @@ from uuid import UUID
 
 from threefold_crm.model.errors import Conflict
 from threefold_crm.readiness.plan import seats, starter, tables
-from threefold_crm.readiness.plan.parts import AGREEMENTS, MAX_ENTRIES, SCENARIOS, SCRIPTS, STEPS, Part
+from threefold_crm.readiness.plan.parts import AGREEMENTS, MAX_ENTRIES, SCENARIOS, SCRIPTS, STEPS, PlanPart
 from threefold_crm.request_context import Row, Tx
 
 
-async def add(tx: Tx, part: Part, values: Mapping[str, Any]) -> Row:
+async def add(tx: Tx, part: PlanPart, values: Mapping[str, Any]) -> Row:
     """Add an entry at the end. ``values``: from `parts.read_form`. Raises Conflict if the list is full."""
     await tables.begin_change(tx)
     row = await tables.insert(tx, part.table, {**values, **await _next_place(tx, part)})
     return await _with_seats(tx, part, row)
 
 
-async def change(tx: Tx, part: Part, id_: UUID, values: Mapping[str, Any], version: int) -> Row:
+async def change(tx: Tx, part: PlanPart, id_: UUID, values: Mapping[str, Any], version: int) -> Row:
     """Change an entry of the plan, and return its new row.
 
     ``version`` is the version that the change is based on. Raises Stale if there is a newer one.
@@ -32,13 +32,13 @@ async def change(tx: Tx, part: Part, id_: UUID, values: Mapping[str, Any], versi
     return await _with_seats(tx, part, await tables.update(tx, part.table, row, values))
 
 
-async def remove(tx: Tx, part: Part, id_: UUID) -> None:
+async def remove(tx: Tx, part: PlanPart, id_: UUID) -> None:
     await tables.begin_change(tx)
     row = await tables.get(tx.connection, part, id_)
     await _with_seats(tx, part, await tables.update(tx, part.table, row, {"deleted_at": tx.now}))
 
 
-async def restore(tx: Tx, part: Part, id_: UUID) -> None:
+async def restore(tx: Tx, part: PlanPart, id_: UUID) -> None:
     """Bring a removed entry back to its place."""
     await tables.begin_change(tx)
     row = await tables.get(tx.connection, part, id_, deleted=True)
@@ -47,7 +47,7 @@ async def restore(tx: Tx, part: Part, id_: UUID) -> None:
         await _with_seats(tx, part, await tables.update(tx, part.table, row, {"deleted_at": None}))
 
 
-async def move(tx: Tx, part: Part, id_: UUID, *, up: bool) -> None:
+async def move(tx: Tx, part: PlanPart, id_: UUID, *, up: bool) -> None:
     """Exchange an entry of an ordered part with its neighbour. A step moves within its scenario."""
     await tables.begin_change(tx)
     row = await tables.get(tx.connection, part, id_)
@@ -81,7 +81,7 @@ async def add_starter(tx: Tx, *, at_desk: bool = False) -> int:
     return len(steps) + len(scripts)
 
 
-async def _next_place(tx: Tx, part: Part) -> dict[str, int]:
+async def _next_place(tx: Tx, part: PlanPart) -> dict[str, int]:
     rows = await tables.listed(tx.connection, part)
     _check_room(part, rows)
     return {"position": _last_position(rows) + 1} if part.ordered else {}
@@ -91,12 +91,12 @@ def _last_position(rows: Sequence[Row]) -> int:
     return rows[-1]["position"] if rows else 0
 
 
-def _check_room(part: Part, rows: Sequence[Row]) -> None:
+def _check_room(part: PlanPart, rows: Sequence[Row]) -> None:
     if len(rows) >= MAX_ENTRIES:
         raise Conflict(f"this list of the plan is full: it has {MAX_ENTRIES} entries", hint=f"remove one {part.one}")
 
 
-async def _with_seats(tx: Tx, part: Part, row: Row) -> Row:
+async def _with_seats(tx: Tx, part: PlanPart, row: Row) -> Row:
     if part is AGREEMENTS:
         await seats.prepare_logins(tx, row)
     return row

@@ -7,7 +7,7 @@ from typing import Any, Final
 from psycopg import sql
 
 from threefold_crm.model.record_types import Field, FieldType
-from threefold_crm.readiness.plan.parts import LABELS, PARTS, SCRIPTS, STEPS, Part, text_of
+from threefold_crm.readiness.plan.parts import LABELS, PARTS, SCRIPTS, STEPS, PlanPart, text_of
 from threefold_crm.request_context import Connection, Row
 
 _PARTS: Final = {part.table: part for part in PARTS.values()}
@@ -67,7 +67,7 @@ def _verb(op: str, changed: Row) -> str:
     return "moved" if "position" in changed else "changed"
 
 
-def _field_changes(part: Part, changed: Row) -> list[tuple[str, ...]]:
+def _field_changes(part: PlanPart, changed: Row) -> list[tuple[str, ...]]:
     return [
         (field.title, *(_shown(field, value) for value in changed[field.name]))
         for field in part.fields

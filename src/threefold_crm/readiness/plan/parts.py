@@ -76,7 +76,7 @@ def span(seconds: float | None) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class PlanPart:
     """A list in the plan. ``name``: in the pages' paths. ``ordered``: administrators set the order of its entries.
 
     ``title``: the field that names an entry. ``hints``: the help text of each field.
@@ -97,7 +97,7 @@ def _phone(name: str, label: str) -> Field:
 
 _SCENARIO: Final = Field("scenario", FieldType.CHOICE, choices=tuple(SCENARIOS), required=True)
 _EMAIL: Final = Field("email", FieldType.EMAIL, label="E-mail", default="")
-BOARD: Final = Part(
+BOARD: Final = PlanPart(
     "board",
     "plan_members",
     "board member",
@@ -119,7 +119,7 @@ BOARD: Final = Part(
     },
     ordered=True,
 )
-PRIORITIES: Final = Part(
+PRIORITIES: Final = PlanPart(
     "priorities",
     "plan_priorities",
     "priority",
@@ -140,7 +140,7 @@ PRIORITIES: Final = Part(
     },
     ordered=True,
 )
-STEPS: Final = Part(
+STEPS: Final = PlanPart(
     "steps",
     "plan_steps",
     "step",
@@ -149,7 +149,7 @@ STEPS: Final = Part(
     {"owner": "A role or a name", "text": "One action. A new incident of this scenario starts with these steps."},
     ordered=True,
 )
-AGREEMENTS: Final = Part(
+AGREEMENTS: Final = PlanPart(
     "agreements",
     "plan_agreements",
     "agreement",
@@ -168,7 +168,7 @@ AGREEMENTS: Final = Part(
         "seats": "The number of the partner's agents. Each gets a login that stays locked until an incident.",
     },
 )
-SCRIPTS: Final = Part(
+SCRIPTS: Final = PlanPart(
     "scripts",
     "plan_scripts",
     "script",
@@ -186,7 +186,7 @@ SCRIPTS: Final = Part(
 PARTS: Final = {part.name: part for part in (BOARD, PRIORITIES, STEPS, AGREEMENTS, SCRIPTS)}
 
 
-def read_form(part: Part, texts: Mapping[str, str], writing: Writing) -> dict[str, Any]:
+def read_form(part: PlanPart, texts: Mapping[str, str], writing: Writing) -> dict[str, Any]:
     """The values of an entry from the texts of its form. Raises Invalid with a message for each invalid field."""
     values: dict[str, Any] = {}
     problems: dict[str, str] = {}

@@ -18,13 +18,13 @@ from psycopg import sql
 from threefold.kernel.output.words import plural
 from threefold_crm.clocks import case_states
 from threefold_crm.model.errors import Conflict, Forbidden
-from threefold_crm.model.permissions import SEAT_NAME, Actor, Role
+from threefold_crm.model.permissions import SEAT_NAME, Actor, UserRole
 from threefold_crm.model.record_types import CASES, RECORD_TYPES
 from threefold_crm.notifications.event_types import EVENT_TYPES
 from threefold_crm.readiness.incidents import tables as incidents
 from threefold_crm.readiness.plan import tables
 from threefold_crm.records import service as records
-from threefold_crm.request_context import Change, Connection, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 TABLE: Final = "plan_seats"
 _USERS: Final = RECORD_TYPES["users"]
@@ -54,7 +54,7 @@ def login_of(number: int, user: UUID) -> tuple[str, str]:
 
 async def refuse_seat(connection: Connection, actor: Actor) -> None:
     """Refuse the login of an extra seat with Forbidden, unless it was made an administrator."""
-    if actor.role is Role.EMPLOYEE:
+    if actor.role is UserRole.EMPLOYEE:
         cursor = await connection.execute("SELECT FROM crm.plan_seats WHERE user_id = %s", [actor.user])
         if cursor.rowcount:
             raise Forbidden("an extra seat cannot do this", hint="ask an employee of the company")
@@ -161,7 +161,7 @@ async def _set_active(tx: Tx, user: UUID, *, active: bool) -> None:
     This also reaches a user in the recycle bin, and takes back a role that the user got during an incident.
     """
     await tx.connection.execute(_SET_ACTIVE, [active, user])
-    tx.changed.add(Change("users", user))
+    tx.changed.add(RecordChange("users", user))
 
 
 async def _unassign(tx: Tx, users: list[UUID]) -> int:

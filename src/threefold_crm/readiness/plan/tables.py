@@ -10,7 +10,7 @@ from psycopg import sql
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model.errors import Forbidden, Stale
-from threefold_crm.readiness.plan.parts import Part
+from threefold_crm.readiness.plan.parts import PlanPart
 from threefold_crm.request_context import Connection, Row, Tx
 
 
@@ -26,13 +26,13 @@ async def begin_change(tx: Tx) -> None:
     await lock(tx)
 
 
-async def listed(connection: Connection, part: Part) -> list[Row]:
+async def listed(connection: Connection, part: PlanPart) -> list[Row]:
     order = sql.Identifier("position" if part.ordered else part.title)
     statement = sql.SQL("SELECT * FROM {} WHERE deleted_at IS NULL ORDER BY {}, id")
     return await (await connection.execute(statement.format(sql.Identifier("crm", part.table), order))).fetchall()
 
 
-async def get(connection: Connection, part: Part, id_: UUID, *, deleted: bool = False) -> Row:
+async def get(connection: Connection, part: PlanPart, id_: UUID, *, deleted: bool = False) -> Row:
     """One entry. ``deleted``: also a removed one. Raises NotFound."""
     statement = sql.SQL("SELECT * FROM {} WHERE id = %s").format(sql.Identifier("crm", part.table))
     row = await (await connection.execute(statement, [id_])).fetchone()
@@ -41,7 +41,7 @@ async def get(connection: Connection, part: Part, id_: UUID, *, deleted: bool = 
     return row
 
 
-def check_version(part: Part, row: Row, version: int) -> None:
+def check_version(part: PlanPart, row: Row, version: int) -> None:
     """Check that an entry has not changed since its form was loaded. Raises Stale otherwise."""
     if row["version"] != version:
         raise Stale(
