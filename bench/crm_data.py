@@ -18,7 +18,7 @@ import psycopg
 from mimesis import Locale
 from mimesis.providers import Person
 
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.sql.migrate import crm_set, migrate
 
 TABLES: Final = ("accounts", "contacts", "products", "queries", "requests", "interactions")

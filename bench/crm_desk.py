@@ -31,9 +31,9 @@ from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import merge
+from threefold_crm.records import merging
 from threefold_crm.request_context import Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 LIMIT_MS: Final = 100
 _WARM_UP: Final = 10  # requests that are not counted; PostgreSQL prepares a statement after five
@@ -108,7 +108,7 @@ async def _time_whole_tables(side: CrmInstance) -> None:
     """These operations read whole tables. Each runs once, without HTTP, and the limit does not apply."""
     contact, ledger = UUID(side.size.key("contacts", side.size.contacts // 2)), ErasureLedger(side.rig.base / "erased")
     operations: dict[str, Callable[[Tx], Awaitable[object]]] = {
-        "search for duplicates": lambda tx: merge.duplicates(tx.connection, RECORD_TYPES["contacts"]),
+        "search for duplicates": lambda tx: merging.duplicates(tx.connection, RECORD_TYPES["contacts"]),
         "erasure": lambda tx: erasure.erase(tx, contact, "", ledger),
     }
     async with Database(side.conninfo, SystemClock(), size=2) as database:

@@ -28,7 +28,7 @@ from threefold.kernel.clock import SystemClock
 from threefold_crm.edge.authentication import token_digest
 from threefold_crm.model.list_query import PagePosition
 from threefold_crm.model.permissions import Actor, UserRole
-from threefold_crm.sql.database import SESSION, Database
+from threefold_crm.sql.crm_database import SESSION, Database
 
 # The operations, and the highest rate per second for which proofs are prepared.
 OPERATIONS: Final[Mapping[str, float]] = {

@@ -4,7 +4,7 @@ plugin.py is all that Threefold knows of this package. Only `wiring` (the compon
 `demo` use the protection; the other packages import only Threefold's `ui` and `kernel`.
 
 The API, lists, forms, import and search are generated from the record types in `model`. A change passes edge/gate.py
-and edge/authentication.py, then api/dispatch.py or a module of `pages`. edge/request_context.py and sql/database.py
+and edge/authentication.py, then api/dispatch.py or a module of `pages`. edge/edge_context.py and sql/crm_database.py
 run its transaction, in which records/service.py writes the record.
 
 These rules hold in all packages:
@@ -16,5 +16,5 @@ These rules hold in all packages:
 - Read marks and the leases of outgoing mail commit without waiting for the stores. A disaster can make a case unread
   again.
 - A large request that is accepted while the database is away is stored as pieces, and then an envelope that names them
-  (edge/intake.py).
+  (edge/deferred_requests.py).
 """

@@ -148,7 +148,7 @@ def test_git_gives_the_turn_and_the_changes(tmp_path: Path, monkeypatch: pytest.
     [
         ("src/threefold/protect/guard/run.py", {"protect/guard", "system/simulation"}),
         ("src/threefold/features/undo/deep/er.py", {"features/undo"}),
-        ("src/threefold_crm/api/routes.py", {"crm/api"}),
+        ("src/threefold_crm/api/api_router.py", {"crm/api"}),
         ("tests/features/undo/conftest.py", {"features/undo"}),
         ("docs/howto/odoo.md", {"project/docs"}),
         ("LICENSE", set()),

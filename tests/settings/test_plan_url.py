@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from threefold.settings.sections.sections import load_crm
-from threefold_crm.wiring.server import plan_url_of
+from threefold_crm.wiring.crm_wiring import plan_url_of
 
 _REMOTE_USERS = 'public_url = "https://crm.example.com"\n'
 _CONTAINER = 'listen = "0.0.0.0:8080"\n'

@@ -21,7 +21,7 @@ from starlette.types import Receive, Scope, Send
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.api import request_parsing
-from threefold_crm.api.operations import Body, Call, Operation
+from threefold_crm.api.operation_types import Body, Call, Operation
 from threefold_crm.api.replies import PREFIX
 from threefold_crm.model import permissions
 from threefold_crm.request_context import RequestContext

@@ -8,7 +8,7 @@ from pydantic import AfterValidator, WithJsonSchema
 from pydantic import Field as Constraint
 
 from threefold_crm.api import models
-from threefold_crm.api.operations import Param
+from threefold_crm.api.operation_types import Param
 from threefold_crm.model.record_types import COMMON_FIELDS, Field, FieldType, RecordType
 
 

@@ -25,8 +25,8 @@ from starlette.formparsers import MultiPartException, MultiPartParser
 from starlette.requests import ClientDisconnect
 
 from threefold.kernel.errors import BadInput, NotFound
-from threefold_crm.api.operations import Body, Pairs, Param
-from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.api.operation_types import Body, Pairs, Param
+from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
 
 _MAX_QUERY_BYTES: Final = 16_384  # enough for filters with 200 ids

@@ -1,7 +1,7 @@
 """Cases: the queries and requests of customers.
 
 Begin with cases.py, which opens, answers, assigns and rates a case. An answer by e-mail begins there too: in the
-transaction that saves the answer, mail_out/queue.py queues the message, and mail_out/sender.py sends it later. A
+transaction that saves the answer, mail_out/mail_queue.py queues the message, and mail_out/sender.py sends it later. A
 customer's e-mail becomes a case, or a message in its case, in mail_in/filing.py.
 
 cases.py reads the recipients of a case and the state of its e-mails. calls.py saves a telephone call, own_cases.py

@@ -10,9 +10,9 @@ from uuid import UUID
 
 from threefold_crm.cases import cases
 from threefold_crm.clocks import case_clocks, case_states
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
-from threefold_crm.records import callers, merge
+from threefold_crm.records import callers, merging
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import locks, repository
@@ -88,7 +88,7 @@ async def _contact(tx: Tx, caller: UUID | NewCaller) -> UUID:
         if known is None:
             return await _new_contact(tx, caller)
         caller = known
-    contact = await merge.successor(tx.connection, caller)
+    contact = await merging.successor(tx.connection, caller)
     account = await callers.account_of(tx.connection, contact)
     await locks.take(tx, [], shared=[("accounts", account)] if account else [])
     if await repository.missing(tx.connection, [("caller", "contacts", contact)], held=True):

@@ -1,7 +1,7 @@
 """Operations on cases: open, answer, assign, watch and rate them, and list the queue.
 
-records.py updates the service-level clocks with each change (case_clocks.py). A case belongs to one customer, who can
-read and answer only their own cases. Two cases can be merged only if they belong to the same customer.
+record_operations.py updates the service-level clocks with each change (case_clocks.py). A case belongs to one customer,
+who can read and answer only their own cases. Two cases can be merged only if they belong to the same customer.
 
 Employees also see the recipients of a case's answers and the state of their e-mails, and change its Cc.
 """
@@ -17,15 +17,14 @@ from psycopg import sql
 from threefold_crm.clocks import answer_clocks, case_clocks, case_states
 from threefold_crm.clocks.escalation import escalate_due
 from threefold_crm.clocks.policies import clocks
-from threefold_crm.mail_out import copies, overview, queue, refusals
-from threefold_crm.mail_out import queue as mail_queue
+from threefold_crm.mail_out import attempts, case_cc, mail_queue, queue_overview
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.field_validation import validate_new
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, RecordType
-from threefold_crm.model.validation import validate_new
 from threefold_crm.records import service as records
-from threefold_crm.records.merge import merge_cases
+from threefold_crm.records.merging import merge_cases
 from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql import repository
 
@@ -213,13 +212,13 @@ _QUEUE: Final = """
 
 async def recipients(connection: Connection, case: Row) -> Row:
     """The customer's address (``to``), the ``cc``, its part that has ``opted_out``, and ``suggested`` addresses."""
-    known = await copies.of_case(connection, case["id"])
+    known = await case_cc.of_case(connection, case["id"])
     cc = [address for address, in_cc in known.items() if in_cc]
     return {
-        "to": (await queue.customer_of(connection, case["contact_id"]))["email"],
+        "to": (await mail_queue.customer_of(connection, case["contact_id"]))["email"],
         "cc": cc,
-        "opted_out": [address for address in cc if await copies.has_opted_out(connection, address)],
-        "suggested": [address for address, in_cc in known.items() if not in_cc][: copies.MAX_COPIES],
+        "opted_out": [address for address in cc if await case_cc.has_opted_out(connection, address)],
+        "suggested": [address for address, in_cc in known.items() if not in_cc][: case_cc.MAX_COPIES],
     }
 
 
@@ -227,7 +226,7 @@ async def change_cc(tx: Tx, kind: RecordType, id_: UUID, add: Sequence[str], rem
     """Add and remove valid addresses, and return the `recipients`."""
     permissions.check(tx.actor, permissions.Permission.WORK, kind.name)
     case = await case_clocks.lock_case(tx, kind, id_)
-    await copies.change(tx, case, add, remove)
+    await case_cc.change(tx, case, add, remove)
     return await recipients(tx.connection, case)
 
 
@@ -237,8 +236,8 @@ async def mail_sent_for(connection: Connection, interactions: Sequence[UUID]) ->
         "SELECT * FROM crm.outgoing_mail WHERE interaction_id = ANY(%s) ORDER BY purpose, to_address", [[*interactions]]
     )
     rows = await cursor.fetchall()
-    server = await overview.server_state(connection) if rows else {}
+    server = await queue_overview.server_state(connection) if rows else {}
     sent: dict[UUID, list[Row]] = {}
     for row in rows:
-        sent.setdefault(row["interaction_id"], []).append(row | {"delivery": refusals.delivery_text(row, server)})
+        sent.setdefault(row["interaction_id"], []).append(row | {"delivery": attempts.delivery_text(row, server)})
     return sent

@@ -7,9 +7,9 @@ from typing import Final
 from uuid import UUID
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.errors import Invalid, Stale
+from threefold_crm.model.crm_errors import Invalid, Stale
+from threefold_crm.model.field_validation import validate_value
 from threefold_crm.model.record_types import Field, FieldType
-from threefold_crm.model.validation import validate_value
 from threefold_crm.request_context import Connection, Row, Tx
 
 MAX_REPLIES: Final = 500

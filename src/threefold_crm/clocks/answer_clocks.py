@@ -25,7 +25,7 @@ from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import events
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import repository
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _POLL_S: Final = 0.5
 _FINAL_STATES: Final = ("closed", "cancelled")  # set by hand, they do not rely on an answer

@@ -1,7 +1,8 @@
 """Updates the status and the service-level clocks of a case when a record is created or changed.
 
-records.py calls these functions before and after each write, so that every change updates the clocks, including the
-API's PATCH and bulk edits. Invariant: one statement writes a status together with its effect on the clocks.
+record_operations.py calls these functions before and after each write, so that every change updates the clocks,
+including the API's PATCH and bulk edits. Invariant: one statement writes a status together with its effect on the
+clocks.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_states, sla
 from threefold_crm.clocks.policies import SlaPolicy, policy_of
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, RecordType
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import repository

@@ -16,7 +16,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from threefold_crm.clocks import sla
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 
 WAITING: Final = "waiting"
 ENDED: Final = {"queries": ("answered", "closed"), "requests": ("done", "cancelled")}

@@ -16,7 +16,7 @@ from threefold_crm.model.record_types import CASES, RECORD_TYPES
 from threefold_crm.notifications import events, inbox
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import repository
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _BATCH_SIZE: Final = 100
 EVERY_S: Final = 30.0

@@ -8,7 +8,7 @@ from typing import Final
 from uuid import UUID
 
 from threefold_crm.clocks.sla import ClockReading, Office, read
-from threefold_crm.model.errors import Forbidden, Stale
+from threefold_crm.model.crm_errors import Forbidden, Stale
 from threefold_crm.request_context import Connection, Row, Tx
 
 # Minutes to the first response and to the resolution, by priority, if there is no policy.

@@ -15,7 +15,7 @@ from datetime import UTC, date, datetime, time, timedelta, tzinfo
 from enum import StrEnum
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 
 _MAX_YEARS = 40  # of office days that are searched for one deadline
 

@@ -7,7 +7,7 @@ Changes of this process reach its own pages directly. Other processes receive th
 commit on a separate connection. A NOTIFY inside the writing transaction would hold a lock on the whole database until
 the stores have confirmed the commit, and commits could no longer wait for the stores in parallel.
 
-The same connection carries the visits of presence.py. It commits without waiting for the stores.
+The same connection carries the visits of case_presence.py. It commits without waiting for the stores.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ import psycopg
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
-from threefold_crm.datalog.presence import CasePresence, CaseVisit
+from threefold_crm.datalog.case_presence import CasePresence, CaseVisit
 from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import CUSTOMER_READABLE
 from threefold_crm.request_context import RecordChange
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _CHANNEL: Final = "crm_live"
 _PRESENCE_CHANNEL: Final = "crm_presence"

@@ -24,14 +24,14 @@ from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.words import moment
 from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
-from threefold_crm.desk import clearing, feed
-from threefold_crm.model.errors import Forbidden
+from threefold_crm.desk import clearing, customer_feed
+from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.incidents import tables
-from threefold_crm.readiness.incidents.timeline import file_entries
-from threefold_crm.records import merge
+from threefold_crm.readiness.incidents import incident_rows
+from threefold_crm.readiness.incidents.filed_timeline import file_entries
+from threefold_crm.records import merging
 from threefold_crm.request_context import Connection, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 # The scenarios whose outage ends when the same database is back, and those whose outage ends with a recovery.
 _ENDED_BY_RETURN: Final = frozenset({"site-lost", "database-down", "other"})
@@ -89,7 +89,7 @@ async def note_return(tx: Tx, since: datetime, host: str, *, is_recovered: bool,
 
 
 async def _open_incidents(tx: Tx) -> list[Row]:
-    await tables.lock(tx)
+    await incident_rows.lock(tx)
     return await (await tx.connection.execute(_OPEN)).fetchall()
 
 
@@ -164,7 +164,7 @@ class SiteLink:
             self._admit(sender)
             self.require_changes()
             async with self.deps.database.read() as connection:
-                is_applied = await feed.is_applied(connection, digest)
+                is_applied = await customer_feed.is_applied(connection, digest)
                 is_due = await clearing.is_due(connection)
             if not is_applied and not body:
                 return None
@@ -174,7 +174,7 @@ class SiteLink:
             if is_due or not is_applied:  # the digest is saved last, so that the next feed completes an interrupted one
                 async with self.deps.database.write(SYSTEM, _REASON) as tx:
                     await clearing.clear_gone(tx)
-                    await feed.mark_applied(tx, digest)
+                    await customer_feed.mark_applied(tx, digest)
             async with self._changing:
                 await self._save(fed_at=self.deps.clock.now().timestamp(), failure="")
             return result
@@ -224,10 +224,10 @@ class SiteLink:
         """Apply a new feed, and then each of its erasures in a transaction of its own."""
         database = self.deps.database
         async with database.write(SYSTEM, _REASON) as tx:
-            result, erased = await feed.apply(tx, body, digest, is_agreed=is_agreed)
+            result, erased = await customer_feed.apply(tx, body, digest, is_agreed=is_agreed)
         for contact in erased:
             async with database.write(SYSTEM) as tx:
-                await self.deps.erase(tx, await merge.successor(tx.connection, contact), "erased in the application")
+                await self.deps.erase(tx, await merging.successor(tx.connection, contact), "erased in the application")
         return result
 
     async def _save(self, **changes: Any) -> None:

@@ -16,13 +16,13 @@ from starlette.responses import Response
 from webauthn import base64url_to_bytes
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, sessions
+from threefold_crm.edge import connect_formats, devices, invitations, passkeys, passwords, user_sessions
 from threefold_crm.edge.audit import AuditEvent, add
 from threefold_crm.edge.authentication import UserSession
-from threefold_crm.edge.components import Edge
-from threefold_crm.edge.request_context import EdgeRequestContext
+from threefold_crm.edge.edge_components import Edge
+from threefold_crm.edge.edge_context import EdgeRequestContext
 from threefold_crm.edge.signin_routes import AnEdge
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.request_context import Row, Tx
 
 router = APIRouter()
@@ -38,17 +38,17 @@ ASession = Annotated[UserSession, Depends(session_of)]
 
 @router.get("/me")
 async def me(session: ASession) -> Response:
-    return request_models.json_response(request_models.session_info(session))
+    return connect_formats.json_response(connect_formats.session_info(session))
 
 
 @router.post("/signout")
 async def signout(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
-        await sessions.end(tx, user_of(session), session.id)
+        await user_sessions.end(tx, user_of(session), session.id)
         await add(tx.connection, AuditEvent("signout", session.actor, "users", session.actor.user))
     await edge.streams.check()
-    response = request_models.no_content()
-    response.headers.append("set-cookie", sessions.no_cookie())
+    response = connect_formats.no_content()
+    response.headers.append("set-cookie", user_sessions.no_cookie())
     return response
 
 
@@ -56,11 +56,11 @@ async def signout(session: ASession, edge: AnEdge) -> Response:
 async def my_devices(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         rows = await devices.of_user(connection, user_of(session))
-    return request_models.json_response(request_models.devices_json(rows, session.actor.device))
+    return connect_formats.json_response(connect_formats.devices_json(rows, session.actor.device))
 
 
 @router.post("/devices/invitation")
-async def invite_my_device(sent: request_models.EmptyRequest, session: ASession, edge: AnEdge) -> Response:
+async def invite_my_device(sent: connect_formats.EmptyRequest, session: ASession, edge: AnEdge) -> Response:
     del sent
     async with edge.database.write(session.actor) as tx:
         invited = await invitations.invite(tx, user_of(session), invitations.OWN_LIFETIME)
@@ -68,10 +68,10 @@ async def invite_my_device(sent: request_models.EmptyRequest, session: ASession,
 
 
 @router.post("/devices/{device}/name")
-async def name_device(device: UUID, sent: request_models.NameRequest, session: ASession, edge: AnEdge) -> Response:
+async def name_device(device: UUID, sent: connect_formats.NameRequest, session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         row = await devices.rename(tx, user_of(session), device, sent.name)
-    return request_models.json_response(request_models.device_json(row, session.actor.device))
+    return connect_formats.json_response(connect_formats.device_json(row, session.actor.device))
 
 
 @router.post("/devices/{device}/revoke")
@@ -79,51 +79,51 @@ async def revoke_device(device: UUID, session: ASession, edge: AnEdge) -> Respon
     async with edge.database.write(session.actor) as tx:
         row = await devices.revoke(tx, user_of(session), device)
     await edge.streams.check()
-    return request_models.json_response(request_models.device_json(row, session.actor.device))
+    return connect_formats.json_response(connect_formats.device_json(row, session.actor.device))
 
 
 @router.get("/sessions")
 async def my_sessions(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
-        rows = await sessions.of_user(connection, user_of(session))
-    return request_models.json_response({"sessions": [{**row, "this": row["id"] == session.id} for row in rows]})
+        rows = await user_sessions.of_user(connection, user_of(session))
+    return connect_formats.json_response({"sessions": [{**row, "this": row["id"] == session.id} for row in rows]})
 
 
 @router.post("/sessions/{ended}/end")
 async def end_session(ended: UUID, session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
-        await sessions.end(tx, user_of(session), ended)
+        await user_sessions.end(tx, user_of(session), ended)
         await add(tx.connection, AuditEvent("signout", session.actor, "users", session.actor.user))
     await edge.streams.check()
-    return request_models.no_content()
+    return connect_formats.no_content()
 
 
 @router.get("/passkeys")
 async def my_passkeys(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         rows = await passkeys.of_user(connection, user_of(session))
-    return request_models.json_response({"passkeys": [_passkey(row) for row in rows]})
+    return connect_formats.json_response({"passkeys": [_passkey(row) for row in rows]})
 
 
 @router.post("/passkeys/options")
 async def passkey_options(
-    sent: request_models.EmptyRequest, request: Request, session: ASession, edge: AnEdge
+    sent: connect_formats.EmptyRequest, request: Request, session: ASession, edge: AnEdge
 ) -> Response:
     del sent
     key = await _thumbprint(request, session, edge)
     options = await edge.passkeys.creation_options(user_of(session), session.actor.name, session.email, key)
-    return request_models.json_response(options)
+    return connect_formats.json_response(options)
 
 
 @router.post("/passkeys")
-async def add_passkey(sent: request_models.NewPasskey, request: Request, session: ASession, edge: AnEdge) -> Response:
+async def add_passkey(sent: connect_formats.NewPasskey, request: Request, session: ASession, edge: AnEdge) -> Response:
     user = user_of(session)
     made = await edge.passkeys.verify_registration(sent.registration, user, await _thumbprint(request, session, edge))
     async with edge.database.write(session.actor) as tx:
         await passkeys.keep(tx, user, made, sent.name)
         await _note(tx, "passkey-added", sent.name)
         rows = await passkeys.of_user(tx.connection, user)
-    return request_models.json_response(next(_passkey(row) for row in rows if row["id"] == made.id), 201)
+    return connect_formats.json_response(next(_passkey(row) for row in rows if row["id"] == made.id), 201)
 
 
 @router.post("/passkeys/{passkey}/remove")
@@ -135,18 +135,18 @@ async def remove_passkey(passkey: str, session: ASession, edge: AnEdge) -> Respo
     async with edge.database.write(session.actor) as tx:
         await passkeys.remove(tx, user_of(session), known)
         await _note(tx, "passkey-removed", "")
-    return request_models.no_content()
+    return connect_formats.no_content()
 
 
 @router.get("/password")
 async def my_password(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         row = await passwords.of_user(connection, user_of(session))
-    return request_models.json_response({"set": row is not None, "changed_at": row["changed_at"] if row else None})
+    return connect_formats.json_response({"set": row is not None, "changed_at": row["changed_at"] if row else None})
 
 
 @router.post("/password")
-async def change_password(sent: request_models.NewPassword, session: ASession, edge: AnEdge) -> Response:
+async def change_password(sent: connect_formats.NewPassword, session: ASession, edge: AnEdge) -> Response:
     """Change the password. The current one is required: an unattended device must not suffice to lock the user out."""
     user = user_of(session)
     async with edge.database.read() as connection:
@@ -159,10 +159,10 @@ async def change_password(sent: request_models.NewPassword, session: ASession, e
     digest = await passwords.hashed(sent.new)
     async with edge.database.write(session.actor) as tx:
         await passwords.keep(tx, user, digest)
-        await sessions.end_all(tx, user, but=session.id)
+        await user_sessions.end_all(tx, user, but=session.id)
         await _note(tx, "password-changed", "")
     await edge.streams.check()
-    return request_models.no_content()
+    return connect_formats.no_content()
 
 
 def user_of(session: UserSession) -> UUID:
@@ -173,7 +173,7 @@ def user_of(session: UserSession) -> UUID:
 
 def invited_answer(edge: Edge, invited: invitations.IssuedInvitation) -> Response:
     fields = {"id": invited.id, "url": link(edge, invited.token), "expires_at": invited.expires_at}
-    return request_models.json_response({**fields, "user": request_models.person_json(invited.person)}, 201)
+    return connect_formats.json_response({**fields, "user": connect_formats.person_json(invited.person)}, 201)
 
 
 async def invitation_link(edge: Edge, tx: Tx, user: UUID) -> str:

@@ -21,7 +21,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.request_context import Connection, Row
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _FLUSH_INTERVAL_SECONDS: Final = 1.0
 _MAX_BUFFERED: Final = 20_000  # after a long outage of the database the oldest are dropped

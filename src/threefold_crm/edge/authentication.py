@@ -14,7 +14,8 @@ request's change in the WAL. A fail-over preserves a prefix of the WAL, so a sur
 Proofs that a fail-over loses are spent again by each process that accepted them (authentication.py).
 
 One case remains: a read may be replayed within `SKEW` if the process that accepted it has died or has not reached the
-new server yet. A deferred request is protected by its name, which contains its proof's id or its key (intake.py).
+new server yet. A deferred request is protected by its name, which contains its proof's id or its key
+(deferred_requests.py).
 
 `ProofLedger` looks up the sessions and spends the proofs in the database. One statement does both. If the server takes
 no writes, a proof is rejected if the server has it as spent or if this process accepted it before. Each process
@@ -42,7 +43,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.edge.dpop import Proof
-from threefold_crm.edge.errors import BadProof, Unauthenticated
+from threefold_crm.edge.edge_errors import BadProof, Unauthenticated
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.request_context import Connection, Row
 

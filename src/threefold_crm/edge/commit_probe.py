@@ -22,7 +22,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.network.deadline import shut_down
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold_crm.model.serving_site import Outage
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 # PostgreSQL waits for the synchronous standby only if the transaction has written WAL.
 _PROBE: Final = b"""

@@ -7,7 +7,7 @@ case, a telephone call, a note, or a file.
 The name of an intake is derived from its author and its Idempotency-Key, or without a key from its proof, which is used
 once. So a repeated request finds the same intake, on any edge process and after a restart.
 
-An envelope contains its body, or names the pieces of a larger one (intake.py). Version 1 is for the requests
+An envelope contains its body, or names the pieces of a larger one (deferred_requests.py). Version 1 is for the requests
 that every build can file. An earlier build leaves an envelope of version 2 on the stores.
 
 `content_of` reads the text and the files in the body, for the request's title and for keeping a rejected one.
@@ -30,9 +30,9 @@ from uuid import UUID
 from python_multipart.multipart import MultipartParser, parse_options_header
 
 from threefold.kernel.errors import Damaged
-from threefold_crm.model.errors import Invalid
-from threefold_crm.model.file_names import safe_name, safe_type
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import LINKABLE
+from threefold_crm.model.safe_file_names import safe_name, safe_type
 
 JSON: Final = "application/json"
 FORM: Final = "application/x-www-form-urlencoded"

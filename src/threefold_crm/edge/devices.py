@@ -16,8 +16,8 @@ from psycopg.types.json import Jsonb
 from threefold.kernel.errors import NotFound
 from threefold_crm.edge import audit
 from threefold_crm.edge.dpop import Proof
-from threefold_crm.edge.errors import UnknownDevice
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.edge.edge_errors import UnknownDevice
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.request_context import Connection, Row, Tx
 
 _MAX_NAME_LENGTH: Final = 80

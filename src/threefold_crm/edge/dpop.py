@@ -27,7 +27,7 @@ from joserfc.errors import JoseError
 from joserfc.jwk import ECKey
 from joserfc.jws import JWSRegistry
 
-from threefold_crm.edge.errors import BadProof
+from threefold_crm.edge.edge_errors import BadProof
 
 MAX_PROOF_LENGTH: Final = 2048  # characters; a P-256 proof for a long address has about 700
 MAX_CLOCK_SKEW: Final = timedelta(seconds=60)

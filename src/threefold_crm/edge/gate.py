@@ -32,15 +32,15 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.protocols import desk_protocol
 from threefold_crm.desk.issues import REPORT_PATH
-from threefold_crm.edge import headers, idempotency, read_only_state, request_context, sessions
-from threefold_crm.edge.components import Edge
+from threefold_crm.edge import edge_context, headers, idempotency, read_only_state, user_sessions
 from threefold_crm.edge.deferrable import deferrable, max_bytes
-from threefold_crm.edge.errors import BadProof, Misdirected, TooLarge, TooMany, Unauthenticated
+from threefold_crm.edge.edge_components import Edge
+from threefold_crm.edge.edge_errors import BadProof, Misdirected, TooLarge, TooMany, Unauthenticated
 from threefold_crm.edge.headers import RequestHeaders
 from threefold_crm.edge.problems import problem_of
 from threefold_crm.edge.request_body import RequestBody, max_body_bytes
 from threefold_crm.edge.running_requests import RunningRequest
-from threefold_crm.model.errors import Forbidden
+from threefold_crm.model.crm_errors import Forbidden
 
 PUBLIC: Final = frozenset(
     {
@@ -219,7 +219,7 @@ class _RequestHandler:
             request_headers.get("idempotency-key"),
             request_headers.count("idempotency-key") > 0,
         )  # an empty key is invalid
-        request = request_context.RequestInfo(
+        request = edge_context.RequestInfo(
             self._scope["method"],
             self._target(),
             self._caller(),
@@ -230,7 +230,7 @@ class _RequestHandler:
             self._deferrable,
         )
         state: MutableMapping[str, Any] = self._scope.setdefault("state", {})
-        state["ctx"] = request_context.EdgeRequestContext(
+        state["ctx"] = edge_context.EdgeRequestContext(
             edge.database, edge.audit, edge.turns, edge.deferral, session, request
         )
         return None
@@ -240,7 +240,7 @@ class _RequestHandler:
         scheme, _, token = self._headers.get("authorization").partition(" ")
         if scheme:
             return (token.strip(), True) if scheme.lower() == "dpop" else ("", True)
-        return self._headers.cookie(sessions.COOKIE), False
+        return self._headers.cookie(user_sessions.COOKIE), False
 
     def _limit(self, wait: float) -> None:
         if wait > 0:
@@ -259,8 +259,8 @@ class _RequestHandler:
         return "/signin?to=" + quote(target if target.startswith("/") and not target.startswith("//") else "/", safe="")
 
     def _without_cookie(self, response: Response) -> Response:
-        if self._headers.cookie(sessions.COOKIE):
-            response.headers.append("set-cookie", sessions.no_cookie())
+        if self._headers.cookie(user_sessions.COOKIE):
+            response.headers.append("set-cookie", user_sessions.no_cookie())
         return response
 
     async def _fail(self, error: Exception) -> None:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from threefold_crm.edge.limits import bucket_key
+from threefold_crm.edge.rate_limits import bucket_key
 
 Pairs = list[tuple[bytes, bytes]]
 

@@ -27,7 +27,7 @@ from uuid import UUID
 import psycopg
 from psycopg.types.json import Jsonb
 
-from threefold_crm.model.errors import InProgress, Invalid
+from threefold_crm.model.crm_errors import InProgress, Invalid
 from threefold_crm.request_context import Reply, Tx
 
 RETENTION: Final = timedelta(days=14)

@@ -19,14 +19,14 @@ from uuid import UUID
 from threefold.kernel.errors import NotFound, Refused
 from threefold_crm.edge import audit
 from threefold_crm.edge.authentication import token_digest
-from threefold_crm.edge.errors import NoLongerValid
-from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.edge.edge_errors import NoLongerValid
+from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.readiness.plan.seats import refuse_seat
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 LIFETIME: Final = timedelta(hours=72)
 OWN_LIFETIME: Final = timedelta(minutes=15)

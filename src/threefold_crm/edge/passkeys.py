@@ -33,12 +33,12 @@ from webauthn.helpers.structs import (
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.edge.authentication import token_digest
-from threefold_crm.edge.errors import BadCredentials
+from threefold_crm.edge.edge_errors import BadCredentials
 from threefold_crm.edge.headers import PublicOrigin
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _LIFETIME: Final = timedelta(minutes=5)
 _ALGORITHMS: Final = [

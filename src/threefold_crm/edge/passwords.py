@@ -19,11 +19,11 @@ from uuid import UUID
 from argon2 import PasswordHasher
 from argon2.exceptions import InvalidHashError, VerificationError
 
-from threefold_crm.edge.errors import BadCredentials, TooMany
-from threefold_crm.model.errors import Invalid
+from threefold_crm.edge.edge_errors import BadCredentials, TooMany
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 MIN_LENGTH: Final = 12
 MAX_LENGTH: Final = 256

@@ -11,18 +11,18 @@ from pydantic import AwareDatetime
 from starlette.responses import Response
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge import audit, devices, invitations, request_models
+from threefold_crm.edge import audit, connect_formats, devices, invitations
 from threefold_crm.edge.account_routes import ASession, invited_answer
 from threefold_crm.edge.authentication import UserSession
 from threefold_crm.edge.signin_routes import AnEdge
-from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.request_context import Row
 
 router = APIRouter()
 
 
 @router.post("/invitations")
-async def make_invitation(sent: request_models.NewInvitation, session: ASession, edge: AnEdge) -> Response:
+async def make_invitation(sent: connect_formats.NewInvitation, session: ASession, edge: AnEdge) -> Response:
     _require_employee(session)
     lifetime = timedelta(hours=sent.hours)
     new = {name: value for name in ("full_name", "email", "role") if (value := getattr(sent, name)) is not None}
@@ -48,7 +48,7 @@ async def list_invitations(session: ASession, edge: AnEdge) -> Response:
     _require_employee(session)
     async with edge.database.read() as connection:
         rows = await invitations.listing(connection, session.actor)
-    return request_models.json_response({"invitations": [_invitation(row) for row in rows]})
+    return connect_formats.json_response({"invitations": [_invitation(row) for row in rows]})
 
 
 @router.post("/invitations/{invitation}/withdraw")
@@ -56,7 +56,7 @@ async def withdraw_invitation(invitation: UUID, session: ASession, edge: AnEdge)
     _require_employee(session)
     async with edge.database.write(session.actor) as tx:
         row = await invitations.withdraw(tx, invitation)
-    return request_models.json_response(_invitation(row))
+    return connect_formats.json_response(_invitation(row))
 
 
 @router.get("/people")
@@ -71,7 +71,7 @@ async def list_people(session: ASession, edge: AnEdge) -> Response:
                ORDER BY u.role = 'customer', u.role, u.full_name, u.id LIMIT 1000"""
         )
         rows = await cursor.fetchall()
-    return request_models.json_response({"people": rows})
+    return connect_formats.json_response({"people": rows})
 
 
 @router.get("/people/{user}/devices")
@@ -79,7 +79,7 @@ async def devices_of(user: UUID, session: ASession, edge: AnEdge) -> Response:
     _require_administrator(session)
     async with edge.database.read() as connection:
         rows = await devices.of_user(connection, user)
-    return request_models.json_response(request_models.devices_json(rows, session.actor.device))
+    return connect_formats.json_response(connect_formats.devices_json(rows, session.actor.device))
 
 
 @router.post("/people/{user}/devices/{device}/revoke")
@@ -88,7 +88,7 @@ async def revoke_device_of(user: UUID, device: UUID, session: ASession, edge: An
     async with edge.database.write(session.actor) as tx:
         row = await devices.revoke(tx, user, device)
     await edge.streams.check()
-    return request_models.json_response(request_models.device_json(row, session.actor.device))
+    return connect_formats.json_response(connect_formats.device_json(row, session.actor.device))
 
 
 @router.post("/people/{user}/revoke")
@@ -101,7 +101,7 @@ async def revoke_person(user: UUID, session: ASession, edge: AnEdge) -> Response
             raise NotFound("user not found")
         revoked, ended = await devices.revoke_all(tx, user)
     await edge.streams.check()
-    return request_models.json_response({"devices": revoked, "sessions": ended})
+    return connect_formats.json_response({"devices": revoked, "sessions": ended})
 
 
 @router.get("/audit")
@@ -121,7 +121,7 @@ async def read_audit(  # noqa: PLR0913, PLR0917 - the route's query parameters
     async with edge.database.read() as connection:
         rows = await audit.entries(connection, before=after, user=user, what=what, record=record, **when, limit=limit)
     following = rows[-1]["id"] if len(rows) == limit else None
-    return request_models.json_response({"entries": rows, "next": following})
+    return connect_formats.json_response({"entries": rows, "next": following})
 
 
 def _require_employee(session: UserSession) -> None:
@@ -136,5 +136,5 @@ def _require_administrator(session: UserSession) -> None:
 
 
 def _invitation(row: Row) -> dict[str, object]:
-    fields = request_models.pick(row, "id", "user_id", "email", "role", "made_by", "made_at", "expires_at", "state")
+    fields = connect_formats.pick(row, "id", "user_id", "email", "role", "made_by", "made_at", "expires_at", "state")
     return {**fields, "name": row["full_name"]}

@@ -24,8 +24,8 @@ from threefold.kernel import errors as kernel
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
-from threefold_crm.edge import errors as edge_errors
-from threefold_crm.model import errors
+from threefold_crm.edge import edge_errors
+from threefold_crm.model import crm_errors
 
 MEDIA_TYPE: Final = "application/problem+json"
 _CHALLENGE: Final = 'DPoP algs="ES256"'
@@ -56,11 +56,11 @@ class ProblemDetails:
 
 # The first matching class applies, so subclasses come before their base classes.
 _RESPONSES: Final[tuple[tuple[type[ThreefoldError], int, str], ...]] = (
-    (errors.Invalid, 422, "invalid"),
-    (errors.Forbidden, 403, "forbidden"),
-    (errors.Conflict, 409, "conflict"),
-    (errors.Stale, 412, "stale"),
-    (errors.NotSaved, 503, "not-saved"),
+    (crm_errors.Invalid, 422, "invalid"),
+    (crm_errors.Forbidden, 403, "forbidden"),
+    (crm_errors.Conflict, 409, "conflict"),
+    (crm_errors.Stale, 412, "stale"),
+    (crm_errors.NotSaved, 503, "not-saved"),
     (edge_errors.Unauthenticated, 401, "unauthenticated"),
     (edge_errors.BadProof, 401, "proof"),
     (edge_errors.BadCredentials, 401, "credentials"),
@@ -117,7 +117,7 @@ def problem_of(error: Exception, clock: Clock) -> ProblemDetails:
 def _known_error(error: ThreefoldError, status: int, code: str, clock: Clock) -> ProblemDetails:
     headers: dict[str, str] = {}
     more: dict[str, str] = {}
-    if status == 503 or isinstance(error, errors.InProgress):
+    if status == 503 or isinstance(error, crm_errors.InProgress):
         headers |= _LATER
     if isinstance(error, edge_errors.TooMany | edge_errors.ReadOnlyError):
         headers["Retry-After"] = str(math.ceil(error.wait))

@@ -14,8 +14,8 @@ from typing import Any, Final
 from psycopg.types.json import Jsonb
 
 from threefold_crm.edge.audit import AuditEvent, add
-from threefold_crm.edge.errors import ReadOnlyError
-from threefold_crm.model.errors import Invalid
+from threefold_crm.edge.edge_errors import ReadOnlyError
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.request_context import Connection, Row, Tx
 
 SELECT_MODE: Final = b"SELECT value FROM edge.settings WHERE name = 'read-only'"

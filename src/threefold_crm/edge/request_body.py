@@ -15,7 +15,7 @@ from starlette.types import Message, Receive
 
 from threefold.kernel.protocols.desk_protocol import HEARTBEAT_PATH
 from threefold_crm.desk.issues import REPORT_PATH
-from threefold_crm.edge.errors import TooLarge
+from threefold_crm.edge.edge_errors import TooLarge
 from threefold_crm.edge.headers import RequestHeaders
 
 _MAX_CONNECT_BYTES: Final = 64 * 1024

@@ -20,8 +20,8 @@ import psycopg
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold_crm.edge.authentication import STILL_VALID, UserSession
-from threefold_crm.edge.errors import TooMany
-from threefold_crm.sql.database import Database
+from threefold_crm.edge.edge_errors import TooMany
+from threefold_crm.sql.crm_database import Database
 
 _CHECK_INTERVAL_SECONDS: Final = 0.5
 MAX_PER_USER: Final = 100  # per user; an open page has one event stream

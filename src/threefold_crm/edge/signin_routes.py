@@ -13,12 +13,12 @@ from fastapi import APIRouter, Depends, Request
 from starlette.responses import Response
 
 from threefold.kernel.errors import Unavailable
-from threefold_crm.edge import devices, invitations, passkeys, passwords, request_models, sessions
+from threefold_crm.edge import connect_formats, devices, invitations, passkeys, passwords, user_sessions
 from threefold_crm.edge.audit import AuditEvent, add
 from threefold_crm.edge.authentication import UserSession
-from threefold_crm.edge.components import Edge
-from threefold_crm.edge.errors import BadCredentials, TooMany
-from threefold_crm.model.errors import Invalid
+from threefold_crm.edge.edge_components import Edge
+from threefold_crm.edge.edge_errors import BadCredentials, TooMany
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.request_context import Connection, Row
 
@@ -41,7 +41,7 @@ AnEdge = Annotated[Edge, Depends(edge_of)]
 async def availability(edge: AnEdge) -> Response:
     """Tell a page why nothing can be saved. Signing in works unless ``outage`` is set, also in read-only mode."""
     outage = await edge.probe.outage(patience_s=_NOTICE_PATIENCE_S, reuse_s=_NOTICE_REUSE_S)
-    return request_models.json_response(
+    return connect_formats.json_response(
         {"outage": outage and outage.name.lower(), "detail": outage and outage.value, "read_only": edge.mode.on}
     )
 
@@ -53,27 +53,27 @@ async def _refuse_in_outage(edge: Edge, *, bearer: bool = False) -> None:
 
 
 @router.post("/invitation")
-async def look_at_invitation(sent: request_models.TokenRequest, edge: AnEdge) -> Response:
+async def look_at_invitation(sent: connect_formats.TokenRequest, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
         row = await invitations.find_open(connection, sent.token)
         methods = await _methods(connection, row["user_id"])
-    fields = request_models.pick(row, "email", "role", "expires_at")
-    return request_models.json_response({"name": row["full_name"], **fields, "methods": methods, "title": edge.title})
+    fields = connect_formats.pick(row, "email", "role", "expires_at")
+    return connect_formats.json_response({"name": row["full_name"], **fields, "methods": methods, "title": edge.title})
 
 
 @router.post("/enrol/options")
-async def enrol_options(request: Request, sent: request_models.TokenRequest, edge: AnEdge) -> Response:
+async def enrol_options(request: Request, sent: connect_formats.TokenRequest, edge: AnEdge) -> Response:
     await _refuse_in_outage(edge)
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         row = await invitations.find_open(connection, sent.token)
-    return request_models.json_response(
+    return connect_formats.json_response(
         await edge.passkeys.creation_options(row["user_id"], row["full_name"], row["email"], proof.thumbprint)
     )
 
 
 @router.post("/enrol")
-async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) -> Response:
+async def enrol(request: Request, sent: connect_formats.Enrolment, edge: AnEdge) -> Response:
     """Enrol a device and open a session. The checks and the slow hashing come before the transaction."""
     await _refuse_in_outage(edge, bearer=sent.bearer)
     proof = await edge.proven(request)
@@ -99,7 +99,9 @@ async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) 
             await passkeys.keep(tx, user, made, name)
         if digest is not None:
             await passwords.keep(tx, user, digest)
-        opened = await sessions.begin(tx, user, device, how="enrolment", bearer=sent.bearer, lifetimes=edge.lifetimes)
+        opened = await user_sessions.begin(
+            tx, user, device, how="enrolment", bearer=sent.bearer, lifetimes=edge.lifetimes
+        )
         actor = _actor(row, user, device)
         way = "passkey" if made else "password" if digest else "none"
         note = AuditEvent("enrolled", actor, "devices", device, edge.caller(request), {"name": name, "with": way})
@@ -110,17 +112,17 @@ async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) 
 
 
 @router.post("/signin/options")
-async def signin_options(request: Request, sent: request_models.EmptyRequest, edge: AnEdge) -> Response:
+async def signin_options(request: Request, sent: connect_formats.EmptyRequest, edge: AnEdge) -> Response:
     del sent
     await _refuse_in_outage(edge)
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
         await devices.of_key(connection, proof.thumbprint)
-    return request_models.json_response(await edge.passkeys.request_options(proof.thumbprint))
+    return connect_formats.json_response(await edge.passkeys.request_options(proof.thumbprint))
 
 
 @router.post("/signin")
-async def signin(request: Request, sent: request_models.Signin, edge: AnEdge) -> Response:
+async def signin(request: Request, sent: connect_formats.Signin, edge: AnEdge) -> Response:
     """Sign in with a passkey or a password.
 
     The device is checked first, so a request from an unknown device learns nothing about users and passwords.
@@ -151,19 +153,21 @@ async def signin(request: Request, sent: request_models.Signin, edge: AnEdge) ->
         row = await cursor.fetchone()
         if row is None:
             raise BadCredentials("the user no longer exists")
-        opened = await sessions.begin(tx, owner, again["id"], how=how, bearer=sent.bearer, lifetimes=edge.lifetimes)
+        opened = await user_sessions.begin(
+            tx, owner, again["id"], how=how, bearer=sent.bearer, lifetimes=edge.lifetimes
+        )
         actor = _actor(row, owner, again["id"])
         await add(tx.connection, AuditEvent("signin", actor, "users", owner, edge.caller(request), {"with": how}))
     session = UserSession(opened.id, actor, row["email"], again["name"], sent.bearer, opened.expires_at)
     return _signed_in(edge, session, opened, 200)
 
 
-def _signed_in(edge: Edge, session: UserSession, opened: sessions.NewSession, status: int) -> Response:
+def _signed_in(edge: Edge, session: UserSession, opened: user_sessions.NewSession, status: int) -> Response:
     """The response with the session's token: for a browser in an HttpOnly cookie, for an API client in the body."""
     if session.bearer:
-        return request_models.json_response({**request_models.session_info(session), "token": opened.token}, status)
-    response = request_models.json_response(request_models.session_info(session), status)
-    response.headers.append("set-cookie", sessions.cookie(opened.token, edge.lifetimes.whole))
+        return connect_formats.json_response({**connect_formats.session_info(session), "token": opened.token}, status)
+    response = connect_formats.json_response(connect_formats.session_info(session), status)
+    response.headers.append("set-cookie", user_sessions.cookie(opened.token, edge.lifetimes.whole))
     return response
 
 

@@ -13,7 +13,7 @@ from datetime import datetime
 from typing import Any, Final, Protocol
 
 from threefold_crm.edge import read_only_state
-from threefold_crm.edge.intake import DeferredRequests
+from threefold_crm.edge.deferred_requests import DeferredRequests
 from threefold_crm.edge.read_only_state import ReadOnlyState
 from threefold_crm.model.serving_site import (
     OPEN_INCIDENTS,
@@ -24,7 +24,7 @@ from threefold_crm.model.serving_site import (
     open_incidents,
 )
 from threefold_crm.request_context import Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.server_monitor import ServerMonitor
 
 # Whether a commit of any CRM process has waited for a second. PostgreSQL shows a role the waits of its own sessions.
@@ -119,7 +119,7 @@ class ProcessMode(Protocol):
 
 
 class ReadOnlyMode:
-    """Reads and sets the read-only mode, for the CRM's routes (api/intake.py)."""
+    """Reads and sets the read-only mode, for the CRM's routes (api/intake_operations.py)."""
 
     def __init__(self, database: Database, process: ProcessMode) -> None:
         self._database = database

@@ -26,13 +26,13 @@ from psycopg.types.json import Jsonb
 from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import other_records
 from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
-from threefold_crm.mail_in import forwards, mime, parser, stored
-from threefold_crm.mail_out import refusals
+from threefold_crm.mail_in import forwards, mime, parser, stored_mail
+from threefold_crm.mail_out import attempts
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import RecordChange, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 NAME: Final = "Erased person"
 CLEARED_NAME: Final = "Removed by the feed"  # of an emergency desk (desk/clearing.py)
@@ -177,7 +177,7 @@ async def _erase_history(tx: Tx, records: list[UUID]) -> None:
 
 async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
     """Erase sent, waiting and received e-mail. Returns the fingerprints of the received messages."""
-    await tx.connection.execute(_OUTREACH, {**about, "erased": refusals.ERASED})
+    await tx.connection.execute(_OUTREACH, {**about, "erased": attempts.ERASED})
     await tx.connection.execute(_OUTGOING_MAIL, about)
     await tx.connection.execute(_MAIL_THREADS, about)
     await tx.connection.execute(_LISTS, about)
@@ -355,7 +355,7 @@ async def only_of_person(tx: Tx, ids: Sequence[UUID], words: Sequence[str]) -> l
     """The forwards whose sole author is the person. The others keep the address, by which the erasure lists them."""
     colleagues, found = await _staff(tx) - set(words), []
     for id_ in ids:
-        mail = await asyncio.to_thread(parser.parse, await stored.source_of(tx.connection, id_))
+        mail = await asyncio.to_thread(parser.parse, await stored_mail.source_of(tx.connection, id_))
         authors = await asyncio.to_thread(forwards.authors, mail) - colleagues or {mail.sender}
         if authors <= set(words):
             found.append(id_)

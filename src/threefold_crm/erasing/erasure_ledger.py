@@ -5,7 +5,7 @@ further line for each e-mail of the contact adds ``"message": "<SHA-256>"``, bec
 
 Each line is written to disk before the database commits the erasure. After a crash in between, the ledger has one extra
 line, and the next replay erases that contact. If the settings have stores, they hold the ledger too, so that it
-survives the loss of the site (wiring/ledger_replay.py).
+survives the loss of the site (wiring/ledger_wiring.py).
 """
 
 from __future__ import annotations

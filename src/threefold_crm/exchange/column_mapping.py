@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold_crm.exchange import column_names, consent_words, deal_words, import_cells, import_rules
+from threefold_crm.exchange import column_names, consent_words, foreign_words, import_cells, import_rules
 from threefold_crm.exchange.column_words import UNKNOWN, folded, terms, words_of
 from threefold_crm.exchange.import_rules import ESTIMATED, FIRST_FILLED, OPT_OUTS, PHONES
 from threefold_crm.model import opt_outs
@@ -258,7 +258,7 @@ def _fits(target: str, name: str, filled: Sequence[str]) -> bool:
         return _share(r"(?:[^\w@]*\d){7}.*", filled) >= 0.3
     if target == "sku" and len(set(filled)) == 1 < len(filled):  # a code of a group of products
         return False
-    if read := deal_words.mark_reader(target, name):
+    if read := foreign_words.mark_reader(target, name):
         known = sum(read(value) is not None for value in filled)
         return 2 * known > len(filled) or (not filled and "type" not in terms(name))
     return not filled or target not in _SHAPES or _share(_SHAPES[target], filled) >= 0.3

@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold_crm.exchange.column_words import terms, words_of
 from threefold_crm.model import written_values
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.opt_outs import NO_ADVERTISING, NO_CALLS, NO_CONTACT
 
 

@@ -24,7 +24,7 @@ from typing import IO, Final
 
 from threefold_crm.exchange import column_names, import_cells, table_layout
 from threefold_crm.exchange.table_layout import TableRow
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 
 _LATIN_PAGES: Final = ("cp1252", "cp1250", "cp1254", "cp1257", "mac-roman", "cp850")  # the most common one first
 _OTHER_PAGES: Final = ("cp1251", "cp1253", "cp1255", "cp1256", "cp874", "cp932", "gbk", "cp949", "cp950")

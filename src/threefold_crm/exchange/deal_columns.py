@@ -12,12 +12,19 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
-from threefold_crm.exchange import column_mapping, column_names, consent_words, deal_words, import_cells, value_counts
+from threefold_crm.exchange import (
+    column_mapping,
+    column_names,
+    consent_words,
+    foreign_words,
+    import_cells,
+    value_counts,
+)
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.column_words import folded, terms, words_of
 from threefold_crm.exchange.file_reading import SAMPLE_ROWS
 from threefold_crm.model import written_dates, written_numbers
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 
 # These patterns are searched in the words and the terms of a column's name.
 _OF_STAGE: Final = (
@@ -25,7 +32,7 @@ _OF_STAGE: Final = (
     "|стадия|этап|статус|阶段"
 )
 _NOT_OF_STAGE: Final = r"\b(?:forecast\w*|previous|next|billing|shipping|address|date|days|probability)\b"
-_OF_RESULT: Final = rf"\b(?:{deal_words.RESULT_WORDS}|win|sold|signed|success\w*)\b"
+_OF_RESULT: Final = rf"\b(?:{foreign_words.RESULT_WORDS}|win|sold|signed|success\w*)\b"
 _OF_CLOSING: Final = r"\b(?:won|win|close|sign\w*|sold|sales|order\w*|booked|auftrag\w*|gewonnen)\b"
 _NOT_OF_CLOSING: Final = (
     r"\b(?:creat\w*|add|added|entered|modified|modstamp|write|last|next|activit\w*|change|birth\w*)\b"
@@ -69,7 +76,7 @@ class _Sampled:
     def meanings(self, field: str) -> list[str]:
         """Return what each cell means as a stage or as an outcome; an empty text where that is unknown."""
         return [
-            deal_words.known_deal_meaning(field, self.name, value_counts.value_of(cell))
+            foreign_words.known_deal_meaning(field, self.name, value_counts.value_of(cell))
             if cell
             else value_counts.NOTHING
             for cell in self.cells
@@ -110,12 +117,12 @@ def _left_out(columns: Sequence[_Sampled]) -> list[_Sampled]:
 
 def _said_by_row(columns: Sequence[_Sampled]) -> list[set[str]]:
     """Return the meanings that the columns of the stage and of the outcome have in each row."""
-    meanings = [each.meanings(each.field) for each in columns if each.field in deal_words.DEAL_TOPICS]
+    meanings = [each.meanings(each.field) for each in columns if each.field in foreign_words.DEAL_TOPICS]
     return [{each[row] for each in meanings} for row in range(len(columns[0].cells))]
 
 
 def _is_outcome(column: _Sampled) -> bool:
-    if deal_words.flag_meanings(column.name):
+    if foreign_words.flag_meanings(column.name):
         return not column.filled or column.mostly(consent_words.is_answer)
     meant = column_names.meaning("deals", column.name)
     return meant.target == "outcome" if meant else re.fullmatch(_RESULT_NAMES, folded(column.name)) is not None
@@ -138,13 +145,15 @@ def _may_be_outcome(columns: Sequence[_Sampled], column: _Sampled, taken: Sequen
     meanings = column.meanings("outcome")
     if not taken and column.is_named(_OF_STAGE):
         meanings = [
-            known or deal_words.likely_deal_meaning(cell) for known, cell in zip(meanings, column.cells, strict=True)
+            known or foreign_words.likely_deal_meaning(cell) for known, cell in zip(meanings, column.cells, strict=True)
         ]
-    if set(meanings).isdisjoint(deal_words.CLOSED) or column.mostly(_is_date):
+    if set(meanings).isdisjoint(foreign_words.CLOSED) or column.mostly(_is_date):
         return False
-    rows = [(own, said) for own, said in zip(meanings, _said_by_row(columns), strict=True) if own in deal_words.CLOSED]
-    if deal_words.is_lost_reason(column.name):  # it can remain in a deal that was won later
-        return not taken and any(said.isdisjoint({_UNKNOWN, *deal_words.CLOSED}) for _, said in rows)
+    rows = [
+        (own, said) for own, said in zip(meanings, _said_by_row(columns), strict=True) if own in foreign_words.CLOSED
+    ]
+    if foreign_words.is_lost_reason(column.name):  # it can remain in a deal that was won later
+        return not taken and any(said.isdisjoint({_UNKNOWN, *foreign_words.CLOSED}) for _, said in rows)
     return any(own not in said for own, said in rows)
 
 
@@ -173,7 +182,9 @@ def _may_be_amount(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
 
 
 def _may_be_currency(column: _Sampled, taken: Sequence[_Sampled]) -> bool:
-    return not taken and all(len(cell) <= 3 and deal_words.currencies_in(f" {cell.upper()}") for cell in column.filled)
+    return not taken and all(
+        len(cell) <= 3 and foreign_words.currencies_in(f" {cell.upper()}") for cell in column.filled
+    )
 
 
 def _may_follow(field: str, column: _Sampled, taken: Sequence[_Sampled]) -> bool:
@@ -198,11 +209,11 @@ def _is_counter(cells: Sequence[str]) -> bool:
 
 
 def _is_like_stage(cell: str) -> bool:
-    return bool(deal_words.known_deal_meaning("stage", "", cell) or deal_words.likely_deal_meaning(cell))
+    return bool(foreign_words.known_deal_meaning("stage", "", cell) or foreign_words.likely_deal_meaning(cell))
 
 
 def _is_date(cell: str) -> bool:
-    day = deal_words.without_time(cell[:60])
+    day = foreign_words.without_time(cell[:60])
     return not day.isdigit() and any(_is_read(written_dates.read_date, day, order=each) for each in ("dmy", "mdy"))
 
 

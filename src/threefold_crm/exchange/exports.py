@@ -17,7 +17,7 @@ from psycopg import sql
 
 from threefold_crm.exchange import import_cells
 from threefold_crm.model import list_query, opt_outs, permissions, phone_numbers
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import COMMON_FIELDS, RecordType

@@ -22,7 +22,7 @@ from urllib.parse import parse_qsl
 
 from threefold_crm.exchange import column_names, csv_reading, file_kinds, table_layout, ticket_columns, ticket_reading
 from threefold_crm.exchange.csv_reading import CsvSheet
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 
 SAMPLE_ROWS: Final = 200
 _SAMPLE_CELL: Final = 300  # characters

@@ -30,7 +30,7 @@ from threefold_crm.exchange.import_kinds import TICKETS
 from threefold_crm.exchange.value_counts import Counts
 from threefold_crm.exchange.value_questions import ValueSurvey
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Connection, Row, Tx
 

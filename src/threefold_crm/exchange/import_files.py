@@ -24,10 +24,10 @@ from threefold.kernel.report import log_event
 from threefold_crm.exchange import column_names, csv_reading, import_cells
 from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.exchange.import_rules import RowError
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 CHUNK_BYTES: Final = 2**20
 KEPT_DAYS: Final = 30

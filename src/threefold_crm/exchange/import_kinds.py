@@ -11,15 +11,15 @@ from threefold_crm.clocks.sla import Office
 from threefold_crm.exchange import (
     column_mapping,
     deal_columns,
-    deal_words,
     file_kinds,
+    foreign_words,
     import_rules,
     ticket_columns,
     value_questions,
 )
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.import_rules import RowError
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, Field, RecordType
 
 TICKETS: Final = "queries"
@@ -71,7 +71,7 @@ def options_with_defaults(given: Mapping[str, str]) -> dict[str, str]:
 
 def _currency_code(text: str) -> str:
     code = text.strip().upper()
-    if not re.fullmatch("[A-Z]{3}", code) or deal_words.currencies_in(f" {code}") != (code,):
+    if not re.fullmatch("[A-Z]{3}", code) or foreign_words.currencies_in(f" {code}") != (code,):
         raise Invalid("invalid options", {"currency": "must be the code of a currency, such as EUR or USD"})
     return code
 

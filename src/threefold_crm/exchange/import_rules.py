@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold_crm.model import opt_outs
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import Field, FieldType, RecordType
 
 IMPORTED: Final = ("accounts", "contacts", "products", "deals")

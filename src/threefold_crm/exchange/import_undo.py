@@ -13,7 +13,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from threefold_crm.exchange.import_plan import LISTED, REPLAN, Progress
-from threefold_crm.exchange.ticket_plan import NOTE_ACTIVITY
+from threefold_crm.exchange.ticket_import import NOTE_ACTIVITY
 from threefold_crm.model import opt_outs
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.request_context import Row, Tx

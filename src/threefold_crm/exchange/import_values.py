@@ -1,4 +1,4 @@
-"""Converts the cells of a row to the values of a record, by the same rules as the forms (validation.py).
+"""Converts the cells of a row to the values of a record, by the same rules as the forms (field_validation.py).
 
 An empty cell gives None, which means that the file says nothing about the field. Pure.
 """
@@ -13,9 +13,9 @@ from functools import lru_cache, partial
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.exchange import column_mapping, deal_words, import_cells, import_rules, table_layout
+from threefold_crm.exchange import column_mapping, foreign_words, import_cells, import_rules, table_layout
 from threefold_crm.exchange.column_words import folded, terms
-from threefold_crm.exchange.import_phones import (
+from threefold_crm.exchange.combined_columns import (
     ERROR,
     FORMAT_AS_TEXT,
     SHORTENED,
@@ -25,8 +25,8 @@ from threefold_crm.exchange.import_phones import (
     has_opt_out,
 )
 from threefold_crm.exchange.import_rules import OPT_OUTS, PHONES, RowError
-from threefold_crm.model import phone_numbers, validation, written_dates, written_numbers, written_values
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model import field_validation, phone_numbers, written_dates, written_numbers, written_values
+from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.record_types import PHONE, Field, FieldType, RecordType
 
 NO_COMPANY: Final = "(No company)"
@@ -105,7 +105,7 @@ class RowConverter:
         self._read_from: dict[str, int] = {}  # the column of each field's latest value
         self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
         for target in dict.fromkeys(
-            each for each in reading.columns if each not in ("", *OPT_OUTS, *deal_words.DEAL_TOPICS)
+            each for each in reading.columns if each not in ("", *OPT_OUTS, *foreign_words.DEAL_TOPICS)
         ):
             positions = [at for at, each in enumerate(reading.columns) if each == target]
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
@@ -117,7 +117,7 @@ class RowConverter:
         self._stages = StageReader(reading.header, reading.columns, reading.meanings, self.notes)
         self._marks = [step for step in self._steps if step[0] in ("deleted", "is_company")]
         self._marks += [
-            ("deleted", at, deal_words.is_deleted)
+            ("deleted", at, foreign_words.is_deleted)
             for at, name in enumerate(reading.header)
             if terms(name) - {reading.kind.one} == {"status"}
         ]
@@ -219,7 +219,7 @@ class RowConverter:
         return values, faults
 
     def _parser(self, target: str, name: str) -> Callable[[str], Any]:
-        if read := deal_words.mark_reader(target, name):
+        if read := foreign_words.mark_reader(target, name):
             return read
         if target == "value" and "actual" in terms(name):  # 0 until the deal is won
             return lambda text: amount if (amount := self._amount(target, text)).cents else None
@@ -228,9 +228,9 @@ class RowConverter:
             "email": self._email,
             "phone": _exact_phone,
             "other_phones": partial(
-                _exact_phones if self._reading.source == "Threefold" else validation.parse_text, of
+                _exact_phones if self._reading.source == "Threefold" else field_validation.parse_text, of
             ),
-            "language": lambda text: validation.parse_text(of, deal_words.language(text)),
+            "language": lambda text: field_validation.parse_text(of, foreign_words.language(text)),
             "currency": self._currency,
             "website": self._domain
             if "domain" in terms(name)
@@ -249,9 +249,11 @@ class RowConverter:
         if target in own:
             return own[target]
         if of.type is FieldType.CENTS:
-            return lambda text: validation.validate_value(of, written_numbers.read_whole(text))
+            return lambda text: field_validation.validate_value(of, written_numbers.read_whole(text))
         if target == "country" or of.type is FieldType.BOOLEAN:
-            return lru_cache(maxsize=512)(lambda text: validation.parse_text(of, text.removeprefix("base.")))  # Odoo
+            return lru_cache(maxsize=512)(
+                lambda text: field_validation.parse_text(of, text.removeprefix("base."))
+            )  # Odoo
         return partial(_text, of)
 
     def _first_of(self, text: str, separators: str) -> str:
@@ -264,14 +266,14 @@ class RowConverter:
     def _email(self, text: str) -> Any:
         if _PLAIN_EMAIL.fullmatch(text):
             return text
-        return validation.parse_text(self._fields["email"], text if "<" in text else self._first_of(text, ",;"))
+        return field_validation.parse_text(self._fields["email"], text if "<" in text else self._first_of(text, ",;"))
 
     def _currency(self, text: str) -> Any:
         if text == "-99" or _UUID.fullmatch(text):  # SuiteCRM exports the id of the currency
             return None
-        if len(text) == 1 and (signed := deal_words.currencies_in(f" {text}")):
+        if len(text) == 1 and (signed := foreign_words.currencies_in(f" {text}")):
             return self._one_currency(signed)
-        return validation.parse_text(self._fields["currency"], deal_words.currency(text))
+        return field_validation.parse_text(self._fields["currency"], foreign_words.currency(text))
 
     def _domain(self, text: str) -> Any:
         return _text(self._fields["website"], self._first_of(text, ",; ").strip("[]\"'"))
@@ -309,12 +311,14 @@ class RowConverter:
         decimal = self._decimal("employees")
         number = written_numbers.read_whole(text, decimal)
         return (
-            None if number == 0 and self._is_foreign else validation.validate_value(self._fields["employees"], number)
+            None
+            if number == 0 and self._is_foreign
+            else field_validation.validate_value(self._fields["employees"], number)
         )
 
     def _date(self, text: str) -> Any:
         chosen = self._reading.options.get("dates", "detect")
-        day = deal_words.without_time(text)
+        day = foreign_words.without_time(text)
         order = chosen if chosen != "detect" else "" if "." in day else self._shown.get("close_on", "")
         try:
             return written_dates.read_date(day, order=order)
@@ -389,7 +393,7 @@ class RowConverter:
         if not values.get("currency"):
             signed = amount.currencies if amount else ()
             at = self._read_from[target if amount else f"{target}_cents"]
-            named = deal_words.currencies_in(self._reading.header[at])
+            named = foreign_words.currencies_in(self._reading.header[at])
             agreed = [each for each in signed if each in named]
             values["currency"] = self._one_currency(agreed or signed or named)
         if amount and not amount.fits(values["currency"] or ""):
@@ -425,7 +429,7 @@ def _exact_phone(text: str) -> Any:
 
 
 def _exact_phones(of: Field, text: str) -> Any:
-    return validation.validate_value(of, text.split(phone_numbers.SEPARATOR))
+    return field_validation.validate_value(of, text.split(phone_numbers.SEPARATOR))
 
 
 def _is_company(name: str) -> bool:
@@ -437,7 +441,7 @@ def _words(name: str) -> set[str]:
 
 
 def _text(of: Field, text: str) -> Any:
-    return text if len(text) <= of.maximum and text.isprintable() else validation.validate_value(of, text)
+    return text if len(text) <= of.maximum and text.isprintable() else field_validation.validate_value(of, text)
 
 
 def _identifier(text: str) -> str | None:

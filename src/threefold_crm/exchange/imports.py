@@ -40,14 +40,14 @@ from threefold_crm.exchange.import_load import ImportLoader
 from threefold_crm.exchange.import_plan import LISTED, ImportPlan, Progress
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.exchange.import_values import RowFormat
-from threefold_crm.exchange.ticket_plan import TicketLoader, TicketPlan
+from threefold_crm.exchange.ticket_import import TicketLoader, TicketPlan
 from threefold_crm.exchange.value_counts import key_of
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _running: set[asyncio.Task[Row]] = set()  # the event loop holds only weak references to tasks
 _LISTED_COLUMNS: Final = (

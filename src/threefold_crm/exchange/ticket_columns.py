@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold_crm.exchange import column_names, deal_words, import_cells
+from threefold_crm.exchange import column_names, foreign_words, import_cells
 from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.column_words import UNKNOWN, folded, key_of, terms
 from threefold_crm.model.record_types import Field
@@ -162,7 +162,7 @@ def _by_values(name: str, values: list[str], fields: list[str]) -> str:
         if (
             topic not in fields
             and re.search(topic[:4], name)
-            and any(deal_words.ticket_suggestion(topic, each, "") for each in values)
+            and any(foreign_words.ticket_suggestion(topic, each, "") for each in values)
         ):
             return topic
     of_customer = _OF_CUSTOMER.search(name) and not _OF_OTHERS.search(name)

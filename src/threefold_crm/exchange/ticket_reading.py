@@ -17,8 +17,8 @@ from typing import IO, Any, Final
 
 from defusedxml import ElementTree
 
-from threefold_crm.exchange import csv_reading, deal_words, ticket_columns
-from threefold_crm.model.errors import Invalid
+from threefold_crm.exchange import csv_reading, foreign_words, ticket_columns
+from threefold_crm.model.crm_errors import Invalid
 
 MAX_FILES: Final = 2_000
 MAX_VALUE_BYTES: Final = 16 * 2**20  # of one ticket, or of one JSON object that holds a list of them
@@ -97,7 +97,7 @@ class TicketExport:
             self._remember(person, is_person=True)
         row = self._row(ticket, _TICKET)
         for name in ("status", "priority"):  # a file of bad rows does not show the program
-            row[name] = deal_words.TICKET_CODES[self.source, name].get(row[name], row[name])
+            row[name] = foreign_words.TICKET_CODES[self.source, name].get(row[name], row[name])
         if "true" in (row["deleted"], _text(ticket, "spam")) or row["status"] == "deleted":
             yield {"number": row["number"], "deleted": "true"}
             return

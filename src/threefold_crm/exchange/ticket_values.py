@@ -14,13 +14,20 @@ from zoneinfo import ZoneInfo
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import read_clock, resolve_zone
-from threefold_crm.exchange import deal_words, import_cells, import_phones, import_rules, ticket_columns, value_counts
+from threefold_crm.exchange import (
+    combined_columns,
+    foreign_words,
+    import_cells,
+    import_rules,
+    ticket_columns,
+    value_counts,
+)
 from threefold_crm.exchange.column_names import folded
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.exchange.import_values import RowFormat, Values
 from threefold_crm.mail_in import html_text
-from threefold_crm.model import validation, written_dates, written_numbers, written_values
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model import field_validation, written_dates, written_numbers, written_values
+from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.record_types import PRIORITIES, Field, FieldType
 
 NO_CUSTOMER: Final = "(No customer)"
@@ -79,9 +86,9 @@ class TicketReader:
 
     def _parser(self, target: str, at: int) -> Callable[[str], Any]:
         name = self._reading.header[at]
-        if target in deal_words.TICKET_TOPICS:
+        if target in foreign_words.TICKET_TOPICS:
             meanings = self._reading.meanings.get(at, {})
-            return lru_cache(maxsize=64)(partial(self._word, deal_words.TICKET_TOPICS[target], meanings))
+            return lru_cache(maxsize=64)(partial(self._word, foreign_words.TICKET_TOPICS[target], meanings))
         if target.endswith("_at"):
             return partial(self._time, "UTC" if re.search(r"\b(?:UTC|GMT)\b", name) else "")
         if target == "private" and re.search("(?:visibility|type)$", folded(name)):  # "no" or 0 can mean either
@@ -92,7 +99,7 @@ class TicketReader:
             **dict.fromkeys(("subject", "body", "message", "note"), _long_text),
             **dict.fromkeys(("number", "record"), _identifier),
             **dict.fromkeys(("account", "contact", "full_name"), lambda text: _line(import_cells.without_prefix(text))),
-            "email": lambda text: validation.parse_text(_EMAIL, re.sub(r" \([^()@]*\)$", "", text)),
+            "email": lambda text: field_validation.parse_text(_EMAIL, re.sub(r" \([^()@]*\)$", "", text)),
             "phone": self._phone,
             "owner": self._owner,
         }
@@ -102,7 +109,7 @@ class TicketReader:
         """Return the stored value for a status or a priority; None if the word has no meaning."""
         meaning = (
             meanings.get(value_counts.key_of(value_counts.value_of(text)))
-            or deal_words.ticket_suggestion(topic, text, self._reading.source)
+            or foreign_words.ticket_suggestion(topic, text, self._reading.source)
             or meanings.get(value_counts.OTHER, value_counts.NOTHING)
         )
         return None if meaning == value_counts.NOTHING else _PRIORITY_NUMBERS.get(meaning, meaning)
@@ -116,8 +123,8 @@ class TicketReader:
 
     def _phone(self, text: str) -> Any:
         with suppress(InvalidValue):
-            if import_phones.is_phone(text):
-                return validation.parse_text(Field("phone", maximum=40), text)
+            if combined_columns.is_phone(text):
+                return field_validation.parse_text(Field("phone", maximum=40), text)
         self._remarks.add("the telephone number is invalid and is left out")
         return None
 

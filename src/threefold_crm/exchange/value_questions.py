@@ -2,8 +2,8 @@
 
 This concerns the consent of contacts, the status and priority of tickets, and the stage and outcome of deals. A meaning
 comes from the user's answer, from the remembered answer of an earlier import, or from a suggestion (value_questions.py,
-deal_words.py, deal_words.py). The page has the user confirm every column that may be about consent. The API accepts
-clear suggestions, and asks about the rest.
+foreign_words.py, foreign_words.py). The page has the user confirm every column that may be about consent. The API
+accepts clear suggestions, and asks about the rest.
 
 `doubt_about` decides whether a column of contacts may be about consent, and `consent_suggestions` suggests a meaning
 for each of its values. A suggestion is *clear* if the name and the value allow only one reading. "Email Opt Out: yes"
@@ -21,14 +21,14 @@ from enum import IntEnum
 from functools import cached_property
 from typing import Final, Literal, NamedTuple
 
-from threefold_crm.exchange import column_mapping, consent_words, deal_words, import_rules
+from threefold_crm.exchange import column_mapping, consent_words, foreign_words, import_rules
 from threefold_crm.exchange.column_mapping import CHOSEN, Column
 from threefold_crm.exchange.column_words import UNKNOWN, folded, terms
 from threefold_crm.exchange.consent_words import ConsentPhrase
 from threefold_crm.exchange.import_rules import API_ONLY, CONSENT, OPT_OUTS
 from threefold_crm.exchange.value_counts import DATE, EMPTY, NOTHING, OTHER, Counts, key_of
 from threefold_crm.model import opt_outs
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.opt_outs import LABELS, NO_ADVERTISING, NO_CALLS, NO_CONTACT
 
 _NEITHER: Final = f"{NO_ADVERTISING},{NO_CALLS}"
@@ -57,10 +57,10 @@ _HARMLESS: Final = re.compile(
 
 MEANINGS: Final = {
     CONSENT: CONSENT_MEANINGS,
-    **deal_words.TICKET_MEANINGS,
-    **deal_words.DEAL_MEANINGS,
+    **foreign_words.TICKET_MEANINGS,
+    **foreign_words.DEAL_MEANINGS,
 }  # labels by topic
-_TOPICS: Final = deal_words.TICKET_TOPICS | deal_words.DEAL_TOPICS
+_TOPICS: Final = foreign_words.TICKET_TOPICS | foreign_words.DEAL_TOPICS
 _FEW: Final = 12  # values of a column that the page offers although nothing points to consent
 _MAX_OFFERED: Final = 60  # such columns
 _MAY_BE_CONSENT: Final = "The column may be about consent."
@@ -296,12 +296,12 @@ def _topics(survey: ValueSurvey) -> Iterator[tuple[int, str]]:
     for at, column in enumerate(survey.columns):
         if survey.kind == "contacts" and column.field in ("", *OPT_OUTS) and not column.question:
             yield at, CONSENT
-        elif survey.kind == "queries" and column.field in deal_words.TICKET_TOPICS:
-            yield at, deal_words.TICKET_TOPICS[column.field]
-        elif column.field in deal_words.DEAL_TOPICS:
-            is_free_text = column.field == "outcome" and deal_words.is_lost_reason(survey.header[at])
+        elif survey.kind == "queries" and column.field in foreign_words.TICKET_TOPICS:
+            yield at, foreign_words.TICKET_TOPICS[column.field]
+        elif column.field in foreign_words.DEAL_TOPICS:
+            is_free_text = column.field == "outcome" and foreign_words.is_lost_reason(survey.header[at])
             if not is_free_text:
-                yield at, deal_words.DEAL_TOPICS[column.field]
+                yield at, foreign_words.DEAL_TOPICS[column.field]
 
 
 def _value_column(survey: ValueSurvey, at: int, topic: str) -> SurveyedColumn:
@@ -329,7 +329,7 @@ def _ticket_column(survey: ValueSurvey, at: int, topic: str) -> SurveyedColumn:
     is_detail = survey.columns[at].field == "reason" and any(each.field == "status" for each in survey.columns)
     values = []
     for value, many in survey.counts[at]:
-        meaning = deal_words.ticket_suggestion(topic, value, survey.source) or (NOTHING if is_detail else "")
+        meaning = foreign_words.ticket_suggestion(topic, value, survey.source) or (NOTHING if is_detail else "")
         if value != EMPTY:
             values.append(_resolved(survey, at, (value, many), Suggestion(meaning, is_clear=bool(meaning))))
     label = import_rules.column_label(survey.header, at)
@@ -340,8 +340,8 @@ def _deal_column(survey: ValueSurvey, at: int, topic: str) -> SurveyedColumn:
     values = []
     for value, many in survey.counts[at]:
         if value != EMPTY:
-            known = deal_words.known_deal_meaning(survey.columns[at].field, survey.header[at], value)
-            suggestion = Suggestion(known or deal_words.likely_deal_meaning(value), is_clear=bool(known))
+            known = foreign_words.known_deal_meaning(survey.columns[at].field, survey.header[at], value)
+            suggestion = Suggestion(known or foreign_words.likely_deal_meaning(value), is_clear=bool(known))
             values.append(_resolved(survey, at, (value, many), suggestion))
     needs_answer = any(each.basis in ("suggestion", "") for each in values)
     return SurveyedColumn(at, import_rules.column_label(survey.header, at), topic, bool(values), needs_answer, values)

@@ -29,12 +29,12 @@ from threefold.kernel.network.http_client import HttpRequest, NoAnswer, NotSent,
 from threefold.kernel.network.resolver import resolve
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold_crm.datalog import feed
+from threefold_crm.datalog import changes_feed
 from threefold_crm.exchange import webhook_rules
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 TIMEOUT_S: Final = 10.0
 _EXCERPT_BYTES: Final = 200
@@ -118,7 +118,7 @@ async def create_deliveries(tx: Tx) -> int:
     hooks = await (await tx.connection.execute("SELECT id, kinds FROM crm.webhooks WHERE active")).fetchall()
     if row is None or not hooks:
         return 0
-    changes, cursor = await feed.changes(tx.connection, SYSTEM, row["cursor"], _MAX_CHANGES)
+    changes, cursor = await changes_feed.changes(tx.connection, SYSTEM, row["cursor"], _MAX_CHANGES)
     if not changes:
         return 0
     made = [
@@ -261,7 +261,7 @@ class DeliveryWorker:
 
 async def _has_new_changes(connection: Connection) -> bool:
     row = (await (await connection.execute("SELECT cursor FROM crm.webhook_feed")).fetchall())[0]
-    return bool((await feed.changes(connection, SYSTEM, row["cursor"], 1))[0])
+    return bool((await changes_feed.changes(connection, SYSTEM, row["cursor"], 1))[0])
 
 
 async def _delete_old_deliveries(tx: Tx) -> None:

@@ -19,7 +19,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from threefold.kernel.protocols.webhook_signature import sign
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 
 ATTEMPTS: Final = 12  # within about a day; then the delivery is a dead letter
 FIRST_PAUSE: Final = 10.0

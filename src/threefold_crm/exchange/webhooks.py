@@ -14,11 +14,11 @@ from typing import Any, Final, Literal
 from uuid import UUID
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.datalog import feed
+from threefold_crm.datalog import changes_feed
 from threefold_crm.exchange import webhook_rules
 from threefold_crm.exchange.webhook_rules import SIGNINGS, STANDARD
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid, Stale
+from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Connection, Row, Tx
@@ -197,7 +197,7 @@ async def _begin_feed(tx: Tx) -> None:
     cursor = await tx.connection.execute("SELECT FROM crm.webhooks WHERE active LIMIT 1")
     if await cursor.fetchone() is None:
         await tx.connection.execute(
-            "UPDATE crm.webhook_feed SET cursor = %s", [await feed.latest_cursor(tx.connection)]
+            "UPDATE crm.webhook_feed SET cursor = %s", [await changes_feed.latest_cursor(tx.connection)]
         )
 
 

@@ -6,9 +6,9 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Final
 
-from threefold_crm.mail_in import bounces, lists, senders
-from threefold_crm.mail_in.bounces import Category, SetAsideReason
-from threefold_crm.mail_in.lists import MailingList
+from threefold_crm.mail_in import automatic_mail, mailing_lists, senders
+from threefold_crm.mail_in.automatic_mail import Category, SetAsideReason
+from threefold_crm.mail_in.mailing_lists import MailingList
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model import permissions
 from threefold_crm.request_context import Connection, Row, Tx
@@ -36,7 +36,7 @@ async def admit(tx: Tx, mail: Mail, own_addresses: Collection[str], *, has_case:
     # customer of a new case, without a receipt.
     if not is_own and via.domain in domains and not (via.author and has_case):
         is_own, mail = True, replace(mail, accepts_receipt=mail.accepts_receipt and not via.author)
-    is_newsletter = is_own and (via.is_newsletter or bounces.is_no_reply(mail.sender))
+    is_newsletter = is_own and (via.is_newsletter or automatic_mail.is_no_reply(mail.sender))
     if is_own and not (is_newsletter or via.is_bulk) and await _is_to_the_desk(tx, mail, via, own_addresses):
         return replace(mail, finding=None)
     # Accepting one newsletter must not accept all that come through the group.
@@ -77,6 +77,8 @@ async def _is_to_the_desk(tx: Tx, mail: Mail, via: MailingList, own_addresses: C
     """Whether a person wrote to the group. The company's own announcements come from an address of its domain."""
     if mail.sender == via.address:
         return False
-    if bounces.is_own_address(via.address, own_addresses) or await senders.employee_name(tx.connection, mail.sender):
+    if automatic_mail.is_own_address(via.address, own_addresses) or await senders.employee_name(
+        tx.connection, mail.sender
+    ):
         return True
-    return not lists.are_related(lists.domain_of(mail.sender), via.domain)
+    return not mailing_lists.are_related(mailing_lists.domain_of(mail.sender), via.domain)

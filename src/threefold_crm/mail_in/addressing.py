@@ -19,14 +19,14 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import Final
 
-from threefold_crm.mail_in import bounces, forwards, lists, mime, quotes, senders
+from threefold_crm.mail_in import automatic_mail, forwards, mailing_lists, mime, quotes, senders
 from threefold_crm.mail_in import mime as people
-from threefold_crm.mail_in.bounces import Category, SetAsideReason
+from threefold_crm.mail_in.automatic_mail import Category, SetAsideReason
 from threefold_crm.mail_in.mime import Person
 from threefold_crm.mail_in.parser import Mail
-from threefold_crm.mail_out import copies
+from threefold_crm.mail_out import case_cc
 from threefold_crm.mail_out.threads import CaseKey
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.request_context import Row, Tx
 
 _FUNCTION_OR_SEPARATOR: Final = re.compile(r"support|service|help|desk|info|contact|office|customer|team|mail|[\W\d_]")
@@ -54,13 +54,13 @@ class Forwarder(Enum):
 
 async def forwarder_of(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Forwarder | None:
     """Judge the sender of a forward. Returns None for another message, and for an employee's or a customer's."""
-    if mail.bounce or mail.mailer or bounces.is_own_address(mail.sender, own_addresses):
+    if mail.bounce or mail.mailer or automatic_mail.is_own_address(mail.sender, own_addresses):
         return None
     forwarder = await _owner_of(tx, mail.sender, own_addresses)
     if forwarder is None:
         return None
     has_subject = bool(quotes.FORWARD_SUBJECT.match(mail.subject))
-    if bounces.is_from_own_site(mail.sender, mail.reply_to, own_addresses):  # this can be a contact form
+    if automatic_mail.is_from_own_site(mail.sender, mail.reply_to, own_addresses):  # this can be a contact form
         if not has_subject:
             originals = await asyncio.to_thread(forwards.originals, mail)
             return forwarder if any(each.sender == mail.reply_to for each in originals) else None
@@ -74,14 +74,17 @@ async def forwarder_of(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Fo
 def _quotes_outsider(mail: Mail, own_addresses: Collection[str]) -> bool:
     """Decide whether the text contains the message of a person outside the company."""
     ours = [mail.sender, *own_addresses]
-    others = (each for each in forwards.quoted_authors(mail) if not bounces.is_own_address(each, ours))
-    return any(not lists.is_within(lists.domain_of(each), map(lists.domain_of, ours)) for each in others)
+    others = (each for each in forwards.quoted_authors(mail) if not automatic_mail.is_own_address(each, ours))
+    return any(
+        not mailing_lists.is_within(mailing_lists.domain_of(each), map(mailing_lists.domain_of, ours))
+        for each in others
+    )
 
 
 async def _owner_of(tx: Tx, address: str, own_addresses: Collection[str]) -> Forwarder | None:
-    domain = lists.domain_of(address)
-    is_inside = lists.is_within(domain, map(lists.domain_of, own_addresses))
-    is_near = lists.is_within(domain, await senders.staff_domains(tx.connection))
+    domain = mailing_lists.domain_of(address)
+    is_inside = mailing_lists.is_within(domain, map(mailing_lists.domain_of, own_addresses))
+    is_near = mailing_lists.is_within(domain, await senders.staff_domains(tx.connection))
     if not (is_inside or is_near or _has_company_name(address, own_addresses)):
         return None
     contacts = await senders.contacts_of(tx, address)
@@ -95,9 +98,13 @@ async def _owner_of(tx: Tx, address: str, own_addresses: Collection[str]) -> For
 def _has_company_name(address: str, own_addresses: Collection[str]) -> bool:
     """Decide whether an address at a public provider resembles the CRM's there, as acme.sales does acme.support."""
     mailbox, _, domain = address.partition("@")
-    ours = (each.lower().partition("@")[0] for each in own_addresses if lists.is_public(lists.domain_of(each)))
+    ours = (
+        each.lower().partition("@")[0]
+        for each in own_addresses
+        if mailing_lists.is_public(mailing_lists.domain_of(each))
+    )
     names = {word for each in ours for word in _FUNCTION_OR_SEPARATOR.split(each) if len(word) >= _MIN_NAME_LENGTH}
-    return lists.is_public(domain) and any(name in mailbox for name in names)
+    return mailing_lists.is_public(domain) and any(name in mailbox for name in names)
 
 
 async def attribute(tx: Tx, mail: Mail, key: CaseKey | None, own: Collection[str]) -> tuple[Mail, CaseKey | None]:
@@ -129,7 +136,7 @@ def others(mail: Mail, own: Collection[str]) -> tuple[list[str], list[str]]:
 
     def without_ours(people: tuple[Person, ...]) -> list[str]:
         addresses = dict.fromkeys(each.address for each in people if each.address not in (mail.sender, mail.mailer))
-        return [each for each in addresses if not bounces.is_own_address(each, ours)]
+        return [each for each in addresses if not automatic_mail.is_own_address(each, ours)]
 
     recipients = mail.to + mail.cc
     return without_ours(mail.reply_to_all), without_ours(recipients) if len(recipients) > 1 else []
@@ -138,7 +145,7 @@ def others(mail: Mail, own: Collection[str]) -> tuple[list[str], list[str]]:
 def of_people(mail: Mail, own: Collection[str]) -> list[str]:
     """The addresses in the source of a message, without the CRM's and the list's. An erasure searches them."""
     ours = {*own, mail.via.address} if mail.via else own
-    return [each for each in mail.addresses if not bounces.is_own_address(each, ours)]
+    return [each for each in mail.addresses if not automatic_mail.is_own_address(each, ours)]
 
 
 async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> None:
@@ -152,10 +159,10 @@ async def keep_others(tx: Tx, mail: Mail, case: Row, own: Collection[str]) -> No
     addresses = {
         each: is_trusted and each not in doubtful and not await senders.employee_name(tx.connection, each)
         for each in (*reply_to, *recipients)
-        if not bounces.is_no_reply(each)
+        if not automatic_mail.is_no_reply(each)
     }
     if addresses:
-        await copies.add_received(tx, case, addresses)
+        await case_cc.add_received(tx, case, addresses)
 
 
 def _ours(mail: Mail, own: Collection[str]) -> set[str]:
@@ -170,20 +177,20 @@ def _possible_aliases(mail: Mail, own: Collection[str]) -> set[str]:
     """The recipients that may lead back to the CRM: those of its domain, and all of To if none is known to be its."""
     ours, domains = _ours(mail, own), {_domain(each) for each in own} - {_domain(mail.sender)}
     recipients = {each.address for each in mail.to + mail.cc}
-    found = {each for each in recipients if _domain(each) in domains or bounces.is_own_address(each, ours)}
+    found = {each for each in recipients if _domain(each) in domains or automatic_mail.is_own_address(each, ours)}
     return found or {each.address for each in mail.to}
 
 
 async def _is_from_form(tx: Tx, mail: Mail, own: Collection[str]) -> bool:
     """Whether a program sent the message for the person in Reply-To, as the contact form of a web site does."""
-    is_own = bounces.is_own_address(mail.sender, own)
+    is_own = automatic_mail.is_own_address(mail.sender, own)
     if not is_own and await senders.employee_name(tx.connection, mail.sender):
         return False
     if mail.shared_mailbox or await forwarder_of(tx, mail, own):
         return False
-    if bounces.is_own_address(mail.reply_to, own) or bounces.is_no_reply(mail.reply_to):
+    if automatic_mail.is_own_address(mail.reply_to, own) or automatic_mail.is_no_reply(mail.reply_to):
         return False
-    if is_own or bounces.is_from_own_site(mail.sender, mail.reply_to, own):
+    if is_own or automatic_mail.is_from_own_site(mail.sender, mail.reply_to, own):
         return not mail.references
     if (
         _domain(mail.sender) == _domain(mail.reply_to)
@@ -222,12 +229,12 @@ _EARLIER: Final = "SELECT reply_to FROM crm.incoming_mail WHERE sender = %s ORDE
 async def as_original(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Mail | SetAsideReason:
     """The customer's message within the employee's, or why the employee's message is set aside."""
     found = await asyncio.to_thread(forwards.originals, mail)
-    domains = {lists.domain_of(each) for each in (mail.sender, *own_addresses)}
+    domains = {mailing_lists.domain_of(each) for each in (mail.sender, *own_addresses)}
     for original in found:
         if original.sender == mail.sender or not await _can_be_customer(tx, original.sender, own_addresses):
             continue
         # An unknown address in, above or below the company's domain can be a colleague's.
-        is_inside = lists.is_within(lists.domain_of(original.sender), domains)
+        is_inside = mailing_lists.is_within(mailing_lists.domain_of(original.sender), domains)
         if not is_inside or await senders.contacts_of(tx, original.sender):
             return original
     return _UNCLEAR if found or quotes.FORWARD_SUBJECT.match(mail.subject) else _NO_FORWARD
@@ -252,7 +259,7 @@ async def forward_for_customer(tx: Tx, mail: Mail, address: str, own_addresses: 
 
 
 async def _can_be_customer(tx: Tx, address: str, own_addresses: Collection[str]) -> bool:
-    is_program = bounces.is_no_reply(address) or bounces.DAEMON.match(address)
-    if not address or is_program or bounces.is_own_address(address, own_addresses):
+    is_program = automatic_mail.is_no_reply(address) or automatic_mail.DAEMON.match(address)
+    if not address or is_program or automatic_mail.is_own_address(address, own_addresses):
         return False
     return not await senders.employee_name(tx.connection, address)

@@ -22,14 +22,22 @@ import psycopg
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.clocks import case_clocks, case_states
-from threefold_crm.mail_in import accepted_lists, addressing, bounces, parser, returned, senders, stored
+from threefold_crm.mail_in import (
+    accepted_lists,
+    addressing,
+    automatic_mail,
+    parser,
+    senders,
+    sent_mail_replies,
+    stored_mail,
+)
 from threefold_crm.mail_in.addressing import Forwarder
+from threefold_crm.mail_in.automatic_mail import Category, SetAsideReason
 from threefold_crm.mail_in.bodies import IncomingFile
-from threefold_crm.mail_in.bounces import Category, SetAsideReason
 from threefold_crm.mail_in.parser import Mail, Remark
-from threefold_crm.mail_out import copies, queue, threads
+from threefold_crm.mail_out import case_cc, mail_queue, threads
 from threefold_crm.mail_out.threads import CaseKey
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox
 from threefold_crm.records import attachments
@@ -129,7 +137,7 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
         "raw": mail.raw or None if is_aside or not is_cut else None,
         "addresses": addressing.of_people(mail, own_addresses),
         "via": mail.named_by,
-        "html_digest": stored.digest_of(mail.text) if mail.has_html and not is_aside else None,
+        "html_digest": stored_mail.digest_of(mail.text) if mail.has_html and not is_aside else None,
         "forwarded_by": mail.remark.employee.address if mail.remark else mail.shared_mailbox,
         "list_name": mail.list_name if is_aside else "",
     }
@@ -139,7 +147,7 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
 
 async def case_of(tx: Tx, mail: Mail) -> CaseKey | None:
     """The case that a message refers to: by In-Reply-To and References, then by a token."""
-    references = [await returned.returned_message_id(tx.connection, mail.bounce)] if mail.bounce else []
+    references = [await sent_mail_replies.returned_message_id(tx.connection, mail.bounce)] if mail.bounce else []
     found = await threads.case_of_messages(tx.connection, [*references, *mail.references])
     return found or await threads.case_of_token(tx.connection, [*mail.recipients, mail.subject])
 
@@ -159,7 +167,7 @@ async def enter(tx: Tx, mail: Mail, key: CaseKey | None, own_addresses: Collecti
     if filed.outcome is not MailOutcome.NOTE and filed.contact_id == case["contact_id"]:
         await addressing.keep_others(tx, mail, case, own_addresses)
     if filed.record_kind and filed.record_id:
-        await returned.count_answer(tx, mail, (filed.record_kind, filed.record_id))
+        await sent_mail_replies.count_answer(tx, mail, (filed.record_kind, filed.record_id))
     return filed
 
 
@@ -185,7 +193,7 @@ async def _decide(
     if forwarder is Forwarder.COMPANY or (forwarder and not await _lock_case(tx, key)):
         mail = replace(mail, shared_mailbox=mail.sender)
     received = mail
-    finding = await _loop(tx, mail, own_addresses) or await returned.take_opt_out(tx, mail)
+    finding = await _loop(tx, mail, own_addresses) or await sent_mail_replies.take_opt_out(tx, mail)
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await is_employees_own(tx, mail, key):
         found = await addressing.as_original(tx, mail, own_addresses)
@@ -207,7 +215,7 @@ async def _loop(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> SetAsideR
         return None
     if await threads.is_own(tx.connection, mail.message_id):
         return SetAsideReason(Category.LOOP, "The CRM sent this message, and it came back.")
-    if bounces.is_own_address(mail.sender, own_addresses):
+    if automatic_mail.is_own_address(mail.sender, own_addresses):
         return SetAsideReason(Category.LOOP, "The sender is the CRM's own address.")
     return None
 
@@ -231,7 +239,7 @@ async def _gets_receipt(tx: Tx, mail: Mail, arrived_at: datetime) -> bool:
 async def _set_aside(tx: Tx, mail: Mail, finding: SetAsideReason, key: CaseKey | None) -> Filed:
     bounce = mail.bounce
     if bounce is not None and bounce.failed:
-        await returned.record_bounce(tx, bounce, mail.text)
+        await sent_mail_replies.record_bounce(tx, bounce, mail.text)
     contacts = await senders.contacts_of(tx, bounce.recipient if bounce else mail.sender)
     kind, id_ = key or (None, None)
     contact = contacts[0] if contacts else None
@@ -258,7 +266,7 @@ async def _open_query(tx: Tx, mail: Mail, contacts: list[UUID], *, receipt: bool
         await _add_remark(tx, mail.remark, case)
     await threads.remember(tx, mail.message_id, "queries", case["id"])
     if receipt:
-        await queue.send_receipt(tx, "queries", case)
+        await mail_queue.send_receipt(tx, "queries", case)
     return Filed(MailOutcome.ISSUE, "queries", case["id"], None, contact, warning=" ".join(mail.notes), receipt=receipt)
 
 
@@ -284,7 +292,7 @@ async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case
     contact, warning = case["contact_id"], _EMPLOYEE_WARNING if employee else ""
     if not employee and contact not in contacts:
         contact = contacts[0] if contacts else await senders.create_unconfirmed(tx, mail.sender, mail.sender_name)
-        if not await copies.is_in_cc(tx.connection, case["id"], mail.sender):
+        if not await case_cc.is_in_cc(tx.connection, case["id"], mail.sender):
             warning = _STRANGER_WARNING
             await _reopen(tx, kind, case)
     values = {
@@ -293,7 +301,7 @@ async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case
         "channel": "mail",
         "direction": "out" if employee else "in",
         "internal": bool(warning),
-        "body": mail.text or stored.NO_TEXT,
+        "body": mail.text or stored_mail.NO_TEXT,
     }
     message = await records.make(tx, RECORD_TYPES["interactions"], values)
     await _attach(tx, mail.files, (kind, case["id"]), message["id"])

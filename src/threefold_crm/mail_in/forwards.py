@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold_crm.mail_in import bounces, mime, parser, quotes
+from threefold_crm.mail_in import automatic_mail, mime, parser, quotes
 from threefold_crm.mail_in.bodies import IncomingFile
 from threefold_crm.mail_in.mime import Person
 from threefold_crm.mail_in.parser import Mail, Remark
@@ -155,7 +155,7 @@ def _attached_originals(mail: Mail) -> list[Mail]:
     if (file := attached_in(mail.files)) is None:
         return []
     inner = parser.parse(file.data)
-    if inner.finding is not None and not (inner.via and inner.finding.category is bounces.Category.BULK):
+    if inner.finding is not None and not (inner.via and inner.finding.category is automatic_mail.Category.BULK):
         return []
     text = "\n\n".join(filter(None, (mail.text, mail.quoted)))
     others = tuple(each for each in mail.files if each is not file)
@@ -301,7 +301,7 @@ def _author(fields: dict[str, str]) -> Person:
     """A contact form names the author in Reply-To."""
     author = _person(next((fields[each] for each in fields if each in _FROM), next(iter(fields.values()))))
     reply_to = mime.person_in_text(next((fields[each] for each in fields if each in _REPLY_TO), ""))
-    return reply_to if reply_to.address and bounces.is_no_reply(author.address) else author
+    return reply_to if reply_to.address and automatic_mail.is_no_reply(author.address) else author
 
 
 def _person(line: str) -> Person:

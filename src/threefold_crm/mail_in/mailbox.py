@@ -32,11 +32,11 @@ from threefold.kernel.protocols.mail_login import MAILBOX_HINT, rejection, witho
 from threefold.kernel.protocols.oauth import Tokens
 from threefold.kernel.report import log_event
 from threefold_crm.mail_in import filing, parser
-from threefold_crm.mail_in.bounces import Category, SetAsideReason
+from threefold_crm.mail_in.automatic_mail import Category, SetAsideReason
 from threefold_crm.mail_in.parser import HEAD_SIZE, MAX_MESSAGE_SIZE, Mail
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import RecordChange
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _TIMEOUT_S: Final = 30.0  # for each read and write of the socket
 _SETTINGS: Final = "in [crm.mail]"

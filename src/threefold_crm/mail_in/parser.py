@@ -11,10 +11,10 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from threefold_crm.mail_in import bodies, bounces, charsets, lists, mime, quotes
+from threefold_crm.mail_in import automatic_mail, bodies, charsets, mailing_lists, mime, quotes
+from threefold_crm.mail_in.automatic_mail import Bounce, Category, SetAsideReason
 from threefold_crm.mail_in.bodies import IncomingFile, MailContent
-from threefold_crm.mail_in.bounces import Bounce, Category, SetAsideReason
-from threefold_crm.mail_in.lists import MailingList
+from threefold_crm.mail_in.mailing_lists import MailingList
 from threefold_crm.mail_in.mime import MimePart, Person
 
 MAX_FILES_SIZE: Final = 25 * 2**20
@@ -115,7 +115,7 @@ def from_author(mail: Mail, own_addresses: Collection[str]) -> Mail:
         return mail
     name, address = mail.author
     domains = {each.lower().rpartition("@")[2] for each in own_addresses if each}
-    if mail.sender.rpartition("@")[2] not in domains and not bounces.is_own_address(address, own_addresses):
+    if mail.sender.rpartition("@")[2] not in domains and not automatic_mail.is_own_address(address, own_addresses):
         return mail
     note = "A mailbox rule forwarded this e-mail. The sender is the one that the forwarded message names."
     subject = quotes.FORWARD_SUBJECT.sub("", mail.subject, 1)
@@ -158,13 +158,13 @@ def headers_of(raw: bytes) -> Mail:
     name, sender = mime.first_person_in(headers.header("from") or headers.header("sender"), label)
     reply_to_name, reply_to = mime.first_person_in(headers.header("reply-to"), label)
     reply_to_all = mime.people_in(headers, "reply-to", label)
-    if (via := lists.list_of(headers, Person(name, sender), label)) and (via.author or via.address != sender):
+    if (via := mailing_lists.list_of(headers, Person(name, sender), label)) and (via.author or via.address != sender):
         name, sender = via.author or (name, sender)
         reply_to_all = tuple(each for each in reply_to_all if each.address != via.address)
         reply_to_name, reply_to = reply_to_all[0] if reply_to_all else ("", "")
-    accepts_receipt = bounces.accepts_receipt(headers, sender)
+    accepts_receipt = automatic_mail.accepts_receipt(headers, sender)
     mailer = ""
-    if reply_to and bounces.is_no_reply(sender):  # the contact form of a web site
+    if reply_to and automatic_mail.is_no_reply(sender):  # the contact form of a web site
         mailer, name, sender = sender, reply_to_name, reply_to
     references = mime.message_ids(headers.header("in-reply-to"))
     references += reversed(mime.message_ids(headers.header("references")))
@@ -216,12 +216,14 @@ def _with_content(mail: Mail) -> Mail:
     message = mime.read(mail.raw, budget)
     content = bodies.content_of(message, budget)
     body = content.text
-    bounce = bounces.bounce_of(
-        message, mail.subject, body, is_automatic_reply=bounces.is_automatic_subject(mail.subject)
+    bounce = automatic_mail.bounce_of(
+        message, mail.subject, body, is_automatic_reply=automatic_mail.is_automatic_subject(mail.subject)
     )
-    if bounces.is_forward_by_rule(message, mail.sender, mail.subject):
+    if automatic_mail.is_forward_by_rule(message, mail.sender, mail.subject):
         mail = replace(mail, author=_author(body, content.files), accepts_receipt=False)
-    finding = bounces.finding_of(message, mail.sender, mail.subject, bounce, mail.author.address if mail.author else "")
+    finding = automatic_mail.finding_of(
+        message, mail.sender, mail.subject, bounce, mail.author.address if mail.author else ""
+    )
     whole = body if len(mail.subject) <= MAX_LINE_LENGTH else f"{mail.subject}\n\n{body}".rstrip()
     text, quoted = quotes.split(whole, mail.subject, has_references=bool(mail.references), to=mail.to + mail.cc)
     is_too_large = sum(len(each.data) for each in content.files) > MAX_FILES_SIZE

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 from uuid import UUID
 
-from threefold_crm.mail_out import copies
+from threefold_crm.mail_out import case_cc
 from threefold_crm.mail_out.compose import spellings
 from threefold_crm.model import permissions
 from threefold_crm.model.record_types import RECORD_TYPES
@@ -25,7 +25,7 @@ _CONTACTS: Final = """
     WHERE crm.email_key(email) = crm.email_key(%(address)s) AND lower(email) = %(address)s AND deleted_at IS NULL
     ORDER BY id LIMIT 100 FOR KEY SHARE
 """
-_CONTACTS_BY_OTHER_ADDRESS: Final = f"{copies.BY_OTHER_ADDRESS} ORDER BY id FOR KEY SHARE"
+_CONTACTS_BY_OTHER_ADDRESS: Final = f"{case_cc.BY_OTHER_ADDRESS} ORDER BY id FOR KEY SHARE"
 _EMPLOYEE: Final = """
     SELECT full_name FROM crm.users WHERE lower(email) = %s AND role <> 'customer' AND active AND deleted_at IS NULL
 """
@@ -44,7 +44,7 @@ DELETED_SENDER: Final = "The customer was in the recycle bin when this message a
 
 # A contact that was merged into another one counts as deleted too, but must not be restored.
 _DELETED: Final = f"""
-    {copies.WITH_OTHER_ADDRESS}
+    {case_cc.WITH_OTHER_ADDRESS}
     SELECT id FROM crm.contacts c
     WHERE deleted_at IS NOT NULL AND (lower(email) = ANY(%(spellings)s) OR id = ANY(ARRAY(TABLE found)))
       AND NOT EXISTS (SELECT FROM crm.merges WHERE dropped_id = c.id AND undone_at IS NULL)

@@ -10,11 +10,11 @@ from typing import Final
 from uuid import UUID
 
 from threefold_crm.mail_in import accepted_lists, addressing, filing, parser, senders
-from threefold_crm.mail_in.bounces import Category, SetAsideReason
+from threefold_crm.mail_in.automatic_mail import Category, SetAsideReason
 from threefold_crm.mail_in.filing import Filed
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox
 from threefold_crm.records import service as records

@@ -21,7 +21,7 @@ from urllib.parse import quote
 import idna
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.mail_out import identifiers, refusals
+from threefold_crm.mail_out import attempts, identifiers
 
 _POLICY: Final = policy.SMTP.clone(cte_type="7bit", refold_source="none")
 _ADDRESS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~.-]{1,64}@[\w.-]{1,253}")
@@ -42,7 +42,7 @@ _REPORT_LEAD: Final = "Whenever our service is interrupted, you can report an is
 _DESK_OPT_OUT: Final = ("To get no more notices like this one, ", "opt out here")
 DESK_FOOTER: Final = f"{_REPORT_LEAD}(the desk's form). {''.join(_DESK_OPT_OUT)}"  # for the preview
 _COPY_FOOTER: Final = "This is a copy of our answer to a customer. If you reply, the customer can read your reply."
-_FOOTERS: Final = {"notification": ("", "Open it in the CRM"), refusals.OUTREACH: OPT_OUT_FOOTER}
+_FOOTERS: Final = {"notification": ("", "Open it in the CRM"), attempts.OUTREACH: OPT_OUT_FOOTER}
 _HTML: Final = """<!doctype html>
 <html><body style="font-family: sans-serif; line-height: 1.5">
 <div style="white-space: pre-wrap">{text}</div>{link}
@@ -132,7 +132,7 @@ def _headers(mail: Mapping[str, Any], identity: Identity, recipient: str, messag
         "Subject": _text_header("Subject", _subject(mail, token)),
         "Date": format_datetime(mail["created_at"]),
         "Message-ID": message_id,
-        refusals.ID_HEADER: message_id,
+        attempts.ID_HEADER: message_id,
     }
     if token and identity.subaddress:
         headers["Reply-To"] = _mailbox(identity.name, identity.address.replace("@", f"+{token}@"))
@@ -141,7 +141,7 @@ def _headers(mail: Mapping[str, Any], identity: Identity, recipient: str, messag
     if mail["purpose"] not in {"answer", "copy"}:  # RFC 3834, and its equivalent for Exchange
         automatic = "auto-replied" if mail["purpose"] == "receipt" else "auto-generated"
         headers |= {"Auto-Submitted": automatic, "X-Auto-Response-Suppress": "All"}
-    return headers | _opt_out_headers(mail["link"], identity) if mail["purpose"] == refusals.OUTREACH else headers
+    return headers | _opt_out_headers(mail["link"], identity) if mail["purpose"] == attempts.OUTREACH else headers
 
 
 def _address_headers(mail: Mapping[str, Any], recipient: str) -> dict[str, str]:
@@ -209,7 +209,7 @@ def _bodies(mail: Mapping[str, Any], identity: Identity) -> tuple[str, str]:
         text += f"\n\n-- \n{_COPY_FOOTER}"
     html = escape(text).replace("\r\n", "\n").replace("\n", "<br>")
     lead, label = _FOOTERS.get(mail["purpose"], _CUSTOMER_FOOTER)
-    if mail["purpose"] == refusals.OUTREACH and identity.report_path:
+    if mail["purpose"] == attempts.OUTREACH and identity.report_path:
         lead, label = _DESK_OPT_OUT
         form = identity.public_url.rstrip("/") + identity.report_path
         text += f"\n\n{_REPORT_LEAD}{form}"

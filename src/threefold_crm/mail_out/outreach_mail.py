@@ -21,11 +21,11 @@ from typing import Final
 from uuid import UUID
 
 from threefold.kernel.errors import Unavailable
-from threefold_crm.mail_out import refusals
+from threefold_crm.mail_out import attempts
 from threefold_crm.model import opt_outs
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _LOCK_KEY: Final = 0x7EF042  # arbitrary; unique among the advisory locks of this database
 
@@ -42,7 +42,7 @@ async def lock(tx: Tx) -> None:
 async def person_of(connection: Connection, contact: UUID) -> Row:
     """The contact, or the one that it was merged into. ``left_out``: why it must get no outreach, or empty."""
     row = await (await connection.execute(_PERSON, {"contact": contact})).fetchone()
-    return row or {"id": contact, "email": "", "full_name": "", "left_out": refusals.DELETED}
+    return row or {"id": contact, "email": "", "full_name": "", "left_out": attempts.DELETED}
 
 
 async def lock_person(tx: Tx, contact: UUID) -> Row:
@@ -102,13 +102,13 @@ _OPTED_OUT_AND_GONE: Final = """EXISTS (SELECT FROM crm.desk_customers WHERE is_
 # Why the contact ``c`` must get no outreach; empty if it may. An opt-out belongs to the address, so that of a contact
 # in the recycle bin counts.
 LEFT_OUT: Final = f"""
-    CASE WHEN EXISTS (SELECT FROM crm.erasures e WHERE e.contact_id = c.id) THEN '{refusals.ERASED}'
-         WHEN c.deleted_at IS NOT NULL THEN '{refusals.DELETED}'
-         WHEN c.do_not_contact THEN '{refusals.OPTED_OUT}'
-         WHEN c.email = '' OR right(c.email, 16) = '@invalid.example' THEN '{refusals.NO_ADDRESS}'
+    CASE WHEN EXISTS (SELECT FROM crm.erasures e WHERE e.contact_id = c.id) THEN '{attempts.ERASED}'
+         WHEN c.deleted_at IS NOT NULL THEN '{attempts.DELETED}'
+         WHEN c.do_not_contact THEN '{attempts.OPTED_OUT}'
+         WHEN c.email = '' OR right(c.email, 16) = '@invalid.example' THEN '{attempts.NO_ADDRESS}'
          WHEN EXISTS (SELECT FROM crm.contacts o WHERE o.do_not_contact AND lower(o.email) = lower(c.email)
-                      AND (o.deleted_at IS NULL OR NOT {_OPT_OUT_ENDED})) THEN '{refusals.OPTED_OUT}'
-         WHEN {_OPTED_OUT_AND_GONE} THEN '{refusals.OPTED_OUT}'
+                      AND (o.deleted_at IS NULL OR NOT {_OPT_OUT_ENDED})) THEN '{attempts.OPTED_OUT}'
+         WHEN {_OPTED_OUT_AND_GONE} THEN '{attempts.OPTED_OUT}'
          ELSE '' END
 """
 # The e-mail ``m`` has reached the mail server, or may have.
@@ -140,15 +140,15 @@ _REFUSAL: Final = f"""
     ), of_person AS MATERIALIZED (
         SELECT id, outreach_id, state, in_doubt FROM crm.outgoing_mail WHERE contact_id = ANY(ARRAY(TABLE merged)))
     SELECT CASE
-        WHEN (SELECT state FROM crm.outreach_messages WHERE id = %(message)s) = 'stopped' THEN '{refusals.STOPPED}'
+        WHEN (SELECT state FROM crm.outreach_messages WHERE id = %(message)s) = 'stopped' THEN '{attempts.STOPPED}'
         WHEN EXISTS (SELECT FROM crm.outreach_messages own JOIN crm.outreach_messages later USING (incident_id)
-                     WHERE own.id = %(message)s AND later.number > own.number) THEN '{refusals.REPLACED}'
+                     WHERE own.id = %(message)s AND later.number > own.number) THEN '{attempts.REPLACED}'
         WHEN EXISTS (SELECT FROM of_person m
                      WHERE outreach_id = %(message)s AND id IS DISTINCT FROM %(mail)s AND {TOLD})
-            THEN '{refusals.MERGED}'
+            THEN '{attempts.MERGED}'
         WHEN EXISTS (SELECT FROM crm.outgoing_mail m
                      WHERE outreach_id = %(message)s AND lower(to_address) = lower(%(address)s)
-                       AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{refusals.SAME_ADDRESS}'
+                       AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{attempts.SAME_ADDRESS}'
         ELSE '' END AS reason
 """
 _CONTACT_OF_MAIL: Final = "SELECT contact_id FROM crm.outgoing_mail WHERE id = %s AND outreach_id IS NOT NULL"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold_crm.mail_out import copies, outreach_mail
+from threefold_crm.mail_out import case_cc, outreach_mail
 from threefold_crm.request_context import Connection, Row
 
 
@@ -17,7 +17,7 @@ async def current(connection: Connection, mail: Row) -> Row | None:
     if mail["outreach_id"] is None:
         row = await (await connection.execute(_CURRENT, {"id": mail["id"]})).fetchone()
         if row and mail["purpose"] == "copy":
-            return await copies.recipient(connection, mail["id"], row)
+            return await case_cc.recipient(connection, mail["id"], row)
         return row and row | {"refusal": ""}
     person = await outreach_mail.person_of(connection, mail["contact_id"])
     refusal = await outreach_mail.refusal(connection, mail["outreach_id"], person, mail["id"])

@@ -13,7 +13,7 @@ sender takes the claim over and repeats the message under the same Message-ID. I
 heartbeat for `SenderTiming.takeover_s`, while the database took writes all the time. So after a fail-over, every
 running sender first has the time to record its answer.
 
-After a refusal of the account (refusals.py), a sender tries one message after each pause, until one is accepted.
+After a refusal of the account (attempts.py), a sender tries one message after each pause, until one is accepted.
 
 Outreach has a sender and a connection of its own, so that an answer to a customer never waits behind it.
 """
@@ -32,14 +32,14 @@ from uuid import UUID
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.report import log_event
-from threefold_crm.mail_out import limits, refusals, transitions
+from threefold_crm.mail_out import account_limits, attempts, transitions
+from threefold_crm.mail_out.attempts import Result, SendingOutcome
 from threefold_crm.mail_out.compose import Composed, Identity, compose
-from threefold_crm.mail_out.journal import Accepted, SentJournal
-from threefold_crm.mail_out.refusals import Result, SendingOutcome
+from threefold_crm.mail_out.sent_journal import Accepted, SentJournal
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _MAX_PER_CONNECTION: Final = 20
 _MAX_SERVER_ERROR: Final = 1000
@@ -111,7 +111,7 @@ class MailSender:
         self._first_seen: dict[str, float] = {}  # of the claims of other senders, each with its heartbeat
         self._server_failures = 0
         self._connect_at = 0.0
-        self._judge = refusals.Judge()
+        self._judge = attempts.Judge()
         self._replies: dict[Accepted, str] = {}  # to the messages in the journal
         self._limits_recorded = False
         database.watch.turned.append(lambda _: self._first_seen.clear())
@@ -158,7 +158,7 @@ class MailSender:
         A sender does this only once, because another CRM server may have other settings.
         """
         server = self._server
-        known = limits.of_account(server.host, server.user or self._identity.address, server.daily_limit)
+        known = account_limits.of_account(server.host, server.user or self._identity.address, server.daily_limit)
         if not self._limits_recorded and known != (work["per_day"], work["per_minute"]):
             await self._write(partial(transitions.set_limits, limits=known))
         self._limits_recorded = True
@@ -194,9 +194,9 @@ class MailSender:
                 self._server_failures = 0
             return await self._send_due(session, paused=work["paused"])
         except ServerFailed as failure:
-            error = refusals.printable(str(failure))[:_MAX_SERVER_ERROR]
+            error = attempts.printable(str(failure))[:_MAX_SERVER_ERROR]
             self._pause(error, _MAX_RECONNECT_PAUSE_S)
-            if refusals.cause_of(error) is refusals.RefusalCause.LIMIT:
+            if attempts.cause_of(error) is attempts.RefusalCause.LIMIT:
                 await self._write(partial(transitions.pause_queue, error=error))
             elif error != work["error"]:
                 await self._set_error(error)
@@ -290,11 +290,11 @@ class MailSender:
             return True
         outcome = self._judge.review(outcome, mail["to_address"], was_held=mail["held"])
         if outcome.result is Result.HELD:
-            outcome = replace(outcome, reason=refusals.without_recipient(outcome.reason, mail["to_address"]))
+            outcome = replace(outcome, reason=attempts.without_recipient(outcome.reason, mail["to_address"]))
             self._pause(outcome.reason, _MAX_REFUSAL_PAUSE_S)
             pause = timedelta(0)
         elif pause is None:
-            pause = refusals.retry_delay(mail["attempts"] + 1, self._clock.random())
+            pause = attempts.retry_delay(mail["attempts"] + 1, self._clock.random())
         self._unrecorded.append(
             partial(transitions.record_failure, mail=mail, claim_id=claim, outcome=outcome, pause=pause)
         )

@@ -22,8 +22,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols.mail_login import LoginRejected, rejection, with_hint
 from threefold.kernel.protocols.oauth import Tokens
+from threefold_crm.mail_out.attempts import Result, SendingOutcome, outcome_of_reply
 from threefold_crm.mail_out.compose import Composed
-from threefold_crm.mail_out.refusals import Result, SendingOutcome, outcome_of_reply
 
 _COMMAND_TIMEOUT_S: Final = 60.0
 _ANSWER_TIMEOUT_S: Final = 600.0  # RFC 5321, 4.5.3.2.6: a shorter wait causes duplicates

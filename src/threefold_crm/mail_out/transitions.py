@@ -8,11 +8,11 @@ from operator import itemgetter
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.mail_out import outreach_mail, recipients, refusals
+from threefold_crm.mail_out import attempts, outreach_mail, recipients
+from threefold_crm.mail_out.account_limits import Limits
 from threefold_crm.mail_out.compose import OutgoingFile
-from threefold_crm.mail_out.journal import Accepted
-from threefold_crm.mail_out.limits import Limits
-from threefold_crm.mail_out.queue import LIVE_KIND, MAX_ERROR
+from threefold_crm.mail_out.mail_queue import LIVE_KIND, MAX_ERROR
+from threefold_crm.mail_out.sent_journal import Accepted
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 _PIECE_BYTES: Final = 256 * 1024  # libpq keeps a buffer of the largest row for as long as the connection lives
@@ -42,7 +42,7 @@ async def set_limits(tx: Tx, limits: Limits) -> None:
 
 async def pause_queue(tx: Tx, error: str) -> None:
     """Show a refusal of the account. If it may end by itself, the waiting messages do not expire meanwhile."""
-    if refusals.cause_of(error) is not refusals.RefusalCause.BLOCKED:
+    if attempts.cause_of(error) is not attempts.RefusalCause.BLOCKED:
         await tx.connection.execute(_PROLONG, [_MAX_WAIT_FOR_LIMIT])
     await set_server_state(tx, configured=True, error=error)
 
@@ -64,7 +64,7 @@ async def hold_returned(tx: Tx, sent: Accepted, words: str, failed: list[str]) -
 
 async def expire(tx: Tx) -> None:
     """Give up the messages that have waited too long, and delete old notifications."""
-    await _change(tx, _EXPIRE, {"unconfigured": refusals.NOT_CONFIGURED})
+    await _change(tx, _EXPIRE, {"unconfigured": attempts.NOT_CONFIGURED})
     await tx.connection.execute(_DELETE_NOTIFICATIONS, {"retention": _NOTIFICATION_RETENTION})
 
 
@@ -122,17 +122,17 @@ async def record_sent(tx: Tx, accepted: Accepted, reply: str = "") -> None:
     await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1], "reply": reply[:MAX_ERROR]})
 
 
-async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: refusals.SendingOutcome, pause: timedelta) -> None:
+async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: attempts.SendingOutcome, pause: timedelta) -> None:
     """Record an attempt that failed before or after its claim. It has no effect if another attempt came later."""
     values = {name: mail[name] for name in ("id", "attempts", "resends")}
-    values |= {"claim": claim_id, "pause": pause, "error": refusals.printable(outcome.reason)[:MAX_ERROR]}
+    values |= {"claim": claim_id, "pause": pause, "error": attempts.printable(outcome.reason)[:MAX_ERROR]}
     values |= {
-        "final": outcome.result is refusals.Result.REJECTED,
-        "unknown": outcome.result is refusals.Result.UNKNOWN,
+        "final": outcome.result is attempts.Result.REJECTED,
+        "unknown": outcome.result is attempts.Result.UNKNOWN,
     }
     if mail["outreach_id"] is not None:
         await outreach_mail.end_attempt(tx, mail["id"])
-    held = outcome.result is refusals.Result.HELD
+    held = outcome.result is attempts.Result.HELD
     if await _change(tx, _FAILURE, values | {"held": held}) and held:
         await pause_queue(tx, values["error"])
 
@@ -149,7 +149,7 @@ async def _revise(tx: Tx, mail: Row) -> bool:
         return True
     recipient = await recipients.current(tx.connection, mail)
     if recipient is None or recipient["refusal"]:
-        error = recipient["refusal"] if recipient else refusals.NO_RECIPIENT
+        error = recipient["refusal"] if recipient else attempts.NO_RECIPIENT
         await _change(tx, _STOP, values | {"state": "cancelled", "error": error})
     elif recipient["address"] == mail["to_address"]:
         return False
@@ -157,7 +157,7 @@ async def _revise(tx: Tx, mail: Row) -> bool:
         await _change(tx, _READDRESS, values | recipient)
     else:
         state = "failed" if mail["purpose"] == "answer" else "cancelled"
-        error = refusals.NO_ADDRESS if recipient["is_same"] else refusals.OTHER_CUSTOMER
+        error = attempts.NO_ADDRESS if recipient["is_same"] else attempts.OTHER_CUSTOMER
         await _change(tx, _STOP, values | {"state": state, "error": error})
     return True
 

@@ -23,9 +23,9 @@ from typing import Any, Final, LiteralString
 from uuid import UUID
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
+from threefold_crm.model.field_validation import nullable, parse_text
 from threefold_crm.model.record_types import Field, FieldType, RecordType
-from threefold_crm.model.validation import nullable, parse_text
 
 Row = dict[str, Any]
 

@@ -17,7 +17,7 @@ from typing import Final
 from uuid import UUID
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.errors import Forbidden
+from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.model.record_types import CASES, CUSTOMER_READABLE, RECORD_TYPES
 
 SEAT_NAME: Final = "Extra seat"  # followed by its number: the name of a login for a partner's agent

@@ -1,7 +1,8 @@
 """The site that serves a page: its protection, the age of its data, and whether it accepts changes. Pure.
 
 `ProtectionState` is the protection of the CRM's database as it was last measured, with its words for employees and
-customers. The CRM does not judge: threefold_crm/wiring/protection.py measures with the functions of `threefold status`.
+customers. The CRM does not judge: threefold_crm/wiring/measured_protection.py measures with the functions of `threefold
+status`.
 """
 
 from __future__ import annotations

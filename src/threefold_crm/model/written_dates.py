@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import clean, read_clock, read_moment, resolve_zone
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 
 END_OF_WORK: Final = time(17)  # the time of a day that is given without one
 _MAX_LENGTH: Final = 80

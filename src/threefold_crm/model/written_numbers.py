@@ -14,7 +14,7 @@ from functools import cache
 from typing import Final
 
 from threefold.kernel.parsing.time_text import clean
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 
 _MAX_LENGTH: Final = 60
 _AN_AMOUNT: Final = "must be an amount like 12.50"

@@ -11,7 +11,7 @@ from functools import cache
 from typing import Final
 from urllib.parse import unquote
 
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.written_numbers import is_shortened
 
 _QUOTES: Final = "\"'`\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\u2039\u203a"

@@ -19,7 +19,7 @@ from typing import Final
 from uuid import UUID
 
 from threefold_crm.datalog.change_hub import NOTIFICATIONS
-from threefold_crm.mail_out import queue
+from threefold_crm.mail_out import mail_queue
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels, EventType, headline, link
@@ -99,14 +99,14 @@ async def _deliver(tx: Tx, notice: Notice, count: int, users: Iterable[UUID]) ->
         if row["on_page"]:
             tx.changed.add(RecordChange(NOTIFICATIONS, row["user_id"]))
         if row["by_mail"]:
-            await queue.enqueue(tx, _letter(await for_mail(tx.connection, row["id"])))
+            await mail_queue.enqueue(tx, _letter(await for_mail(tx.connection, row["id"])))
 
 
-def _letter(row: Row) -> queue.Letter:
+def _letter(row: Row) -> mail_queue.Letter:
     subject = f"{row['headline']}: {row['title']}" if row["title"] else row["headline"]
     text = "\n\n".join(filter(None, (subject, row["body"], _FOOTER)))
     is_case = row["record_kind"] in CASES and row["record_id"] is not None
-    return queue.Letter(
+    return mail_queue.Letter(
         "notification",
         row["to_address"],
         row["to_name"],

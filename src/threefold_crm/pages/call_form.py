@@ -8,7 +8,7 @@ from uuid import UUID
 
 from threefold_crm.cases.calls import NewCaller, TelephoneCall
 from threefold_crm.model import phone_numbers
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, REQUEST_KINDS, Field, FieldType
 from threefold_crm.pages import record_forms
 from threefold_crm.pages.query_parameters import id_or_none

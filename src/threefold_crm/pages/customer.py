@@ -21,17 +21,17 @@ from fastapi.responses import RedirectResponse
 from threefold.kernel.errors import NotFound
 from threefold_crm.cases import calls, cases, own_cases
 from threefold_crm.clocks import case_states
-from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.crm_services import is_desk
+from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.model.list_query import Filter, ListQuery
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, REQUEST_KINDS, RecordType
-from threefold_crm.pages import downloads, forms
+from threefold_crm.pages import downloads, form_input
 from threefold_crm.pages.clocks import database_now
 from threefold_crm.pages.rendering import page_reply, redirect_reply, render, to_response
 from threefold_crm.readiness.outreach import portal
 from threefold_crm.records import attachments, deleted_customers
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
-from threefold_crm.services import is_desk
 
 _IN_PROGRESS: Final = ("new", "open", "assigned", "in progress")
 ENDED: Final = ("answered", "closed", "done", "cancelled")
@@ -130,14 +130,14 @@ async def report(request: Request, ctx: CurrentContext) -> Response:
 
     Employees can send this form too: a device that has cached an earlier offline page offers them no other.
     """
-    sent, files = await forms.fields_and_files(request)
+    sent, files = await form_input.fields_and_files(request)
     about = sent.get("about", "")
     if about not in ("question", *REQUEST_KINDS):
         raise Invalid("a field is missing", {"about": "please choose a type"}, hint="choose one of the types")
     description = {} if files else {"body": "please describe the issue"}
-    forms.required(sent, {"subject": "please enter a subject", **description})
+    form_input.required(sent, {"subject": "please enter a subject", **description})
     kind = RECORD_TYPES["queries" if about == "question" else "requests"]
-    values = forms.given(sent, "id", "subject", "body", "product_id")
+    values = form_input.given(sent, "id", "subject", "body", "product_id")
     if kind.name == "requests":
         values["kind"] = about
 
@@ -170,8 +170,8 @@ async def case(request: Request, kind_name: str, case_id: str, ctx: CurrentConte
 async def answer_case(request: Request, kind_name: str, case_id: str, ctx: CurrentContext) -> Response:
     kind, id_ = _case_of(kind_name, case_id)
     _customers_only(ctx)
-    sent, files = await forms.fields_and_files(request)
-    body = forms.message_text(sent, files).strip()
+    sent, files = await form_input.fields_and_files(request)
+    body = form_input.message_text(sent, files).strip()
 
     async def work(tx: Tx) -> Reply:
         await _refuse_deleted_customer(tx)
@@ -187,7 +187,7 @@ async def answer_case(request: Request, kind_name: str, case_id: str, ctx: Curre
 async def rate(request: Request, kind_name: str, case_id: str, ctx: CurrentContext) -> Response:
     kind, id_ = _case_of(kind_name, case_id)
     _customers_only(ctx)
-    stars = (await forms.fields(request)).get("satisfaction", "")
+    stars = (await form_input.fields(request)).get("satisfaction", "")
     if stars not in {"1", "2", "3", "4", "5"}:
         raise Invalid("invalid rating", {"satisfaction": "choose one to five stars"}, hint="choose one to five stars")
 
@@ -215,7 +215,7 @@ async def products(
 
 @router.get("/products/{product_id}")
 async def product(request: Request, product_id: str, ctx: CurrentContext) -> Response:
-    id_ = forms.id_in_path(product_id)
+    id_ = form_input.id_in_path(product_id)
     if not ctx.actor.is_customer:
         return RedirectResponse(f"/records/products/{id_}", 303)
     async with ctx.read() as connection:
@@ -278,7 +278,7 @@ async def _product_choices(connection: Connection, ctx: RequestContext) -> list[
 def _case_of(kind_name: str, case_id: str) -> tuple[RecordType, UUID]:
     if kind_name not in CASES:
         raise NotFound("page not found", hint="go to the start page")
-    return RECORD_TYPES[kind_name], forms.id_in_path(case_id)
+    return RECORD_TYPES[kind_name], form_input.id_in_path(case_id)
 
 
 async def _refuse_deleted_customer(tx: Tx) -> None:

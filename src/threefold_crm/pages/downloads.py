@@ -13,10 +13,10 @@ from weakref import WeakKeyDictionary
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.pages.forms import id_in_path
+from threefold_crm.crm_services import edge_services_of
+from threefold_crm.pages.form_input import id_in_path
 from threefold_crm.records import attachments, previews
 from threefold_crm.request_context import CurrentContext, Row
-from threefold_crm.services import edge_services_of
 
 router = APIRouter(include_in_schema=False)
 

@@ -15,11 +15,11 @@ from typing import Final
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
+from threefold_crm.crm_services import edge_services_of, is_desk, services_of
 from threefold_crm.mail_in import mime
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages import call_form
 from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, static
-from threefold_crm.services import edge_services_of, is_desk, services_of
 
 router = APIRouter()
 

@@ -18,9 +18,9 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.time_text import read_moment
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
+from threefold_crm.model.field_validation import Writing, parse_text
 from threefold_crm.model.record_types import CASES, Field, FieldType, RecordType
-from threefold_crm.model.validation import Writing, parse_text
 from threefold_crm.model.written_numbers import read_amount
 from threefold_crm.pages.formatting import amount, instant
 

@@ -28,13 +28,13 @@ from jinja2.runtime import Context
 
 from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
 from threefold.ui.web import assets
+from threefold_crm.crm_services import edge_services_of, is_desk
 from threefold_crm.model import permissions
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import ISSUE_LISTS, RECORD_TYPES, list_name
 from threefold_crm.pages.formatting import FILTERS
 from threefold_crm.pages.navigation import menu_of
 from threefold_crm.request_context import Reply, RequestContext
-from threefold_crm.services import edge_services_of, is_desk
 
 _FOLDER: Final = Path(__file__).parent
 STATIC: Final = _FOLDER / "static"

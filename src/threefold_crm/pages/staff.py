@@ -16,7 +16,7 @@ from starlette.datastructures import FormData, UploadFile
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
-from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, RecordType
 from threefold_crm.pages.query_parameters import id_or_none

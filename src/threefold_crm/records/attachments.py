@@ -17,13 +17,13 @@ from uuid import UUID
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Invalid
-from threefold_crm.model.file_names import safe_name, safe_type
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, LINKABLE, RECORD_TYPES, RecordType
+from threefold_crm.model.safe_file_names import safe_name, safe_type
+from threefold_crm.records import company_settings
 from threefold_crm.records import service as records
-from threefold_crm.records import settings
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql import repository
 
@@ -256,7 +256,7 @@ async def check_quota(tx: Tx, files: Sequence[NewFile], *, with_name: bool = Tru
         [tx.actor.user],
     )
     used = (await cursor.fetchall())[0]
-    limits = await settings.read(tx.connection)
+    limits = await company_settings.read(tx.connection)
     hint = "send a link to the file, or ask us to delete files that are no longer needed"
     left = max(limits.mib_per_customer * 2**20 - used["bytes"], 0)
     for count, file in enumerate(files, used["files"] + 1):

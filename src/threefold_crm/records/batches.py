@@ -15,7 +15,7 @@ from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid, Stale
+from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import CASES, LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
 from threefold_crm.notifications import events, inbox
 from threefold_crm.records import service as records

@@ -16,7 +16,7 @@ from psycopg import errors, sql
 from psycopg.types.json import Jsonb
 
 from threefold_crm.model import opt_outs
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.record_types import list_name
 from threefold_crm.request_context import Tx
 from threefold_crm.sql import locks

@@ -15,7 +15,7 @@ from psycopg import sql
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Stale
+from threefold_crm.model.crm_errors import Conflict, Stale
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import locks, repository

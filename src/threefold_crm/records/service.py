@@ -1,8 +1,8 @@
 """Create, read, list, change, delete and restore records of every type, within the permissions of the actor.
 
 The API, the pages and the services all use these functions. A change that is based on an old version is refused with
-`Stale`. The UPDATE statement itself checks the version, so that no concurrent update is lost. datalog/timeline.py has
-the history of a record, search.py the search.
+`Stale`. The UPDATE statement itself checks the version, so that no concurrent update is lost. datalog/record_history.py
+has the history of a record, text_search.py the search.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from psycopg import sql
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_clocks
-from threefold_crm.datalog.timeline import as_of, timeline
+from threefold_crm.datalog.record_history import as_of, timeline
 from threefold_crm.model import opt_outs, permissions
-from threefold_crm.model.errors import Forbidden, Invalid, Stale
+from threefold_crm.model.crm_errors import Forbidden, Invalid, Stale
+from threefold_crm.model.field_validation import validate_change, validate_new
 from threefold_crm.model.list_query import ListQuery, PagePosition, cut, ends
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, FieldType, RecordType
-from threefold_crm.model.validation import validate_change, validate_new
 from threefold_crm.notifications import events
 from threefold_crm.records.recycle_bin import delete, restore
-from threefold_crm.records.search import Hit, search
+from threefold_crm.records.text_search import Hit, search
 from threefold_crm.request_context import Connection, Row, Tx
 from threefold_crm.sql import locks, repository
 

@@ -12,7 +12,7 @@ from psycopg.errors import UniqueViolation
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model import list_query, permissions
-from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RecordType
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx

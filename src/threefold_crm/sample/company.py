@@ -28,10 +28,19 @@ from threefold_crm.model.record_types import STAGES
 from threefold_crm.model.uuid7 import uuid7
 from threefold_crm.readiness.plan import seats as logins
 from threefold_crm.readiness.plan import starter
-from threefold_crm.readiness.plan.contents import Plan, values_of
-from threefold_crm.readiness.plan.parts import AGREEMENTS, BOARD, PARTS, PRIORITIES, SCENARIOS, SCRIPTS, STEPS, PlanPart
-from threefold_crm.readiness.plan.tables import insert_statement
-from threefold_crm.readiness.plan.versions import next_version
+from threefold_crm.readiness.plan.part_types import (
+    AGREEMENTS,
+    BOARD,
+    PARTS,
+    PRIORITIES,
+    SCENARIOS,
+    SCRIPTS,
+    STEPS,
+    PlanPart,
+)
+from threefold_crm.readiness.plan.plan_contents import Plan, values_of
+from threefold_crm.readiness.plan.plan_rows import insert_statement
+from threefold_crm.readiness.plan.plan_versions import next_version
 from threefold_crm.sample.generator import SampleSizes, SampleTable, load
 
 SMALL: Final = SampleSizes(accounts=120, contacts=400, products=40, queries=420, requests=280, interactions=1_500)

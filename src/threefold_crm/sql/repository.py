@@ -16,7 +16,8 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
+from threefold_crm.model.field_validation import nullable
 from threefold_crm.model.list_query import Filter, ListQuery, PagePosition
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import (
@@ -29,7 +30,6 @@ from threefold_crm.model.record_types import (
     FieldType,
     RecordType,
 )
-from threefold_crm.model.validation import nullable
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 from threefold_crm.sql import matching
 from threefold_crm.sql.locks import RANK

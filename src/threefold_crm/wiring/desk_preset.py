@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.protect.applications.known_applications import Preset, PresetQuery
-from threefold_crm.readiness.damage.situation import WON_DEALS
+from threefold_crm.readiness.damage.estimate_inputs import WON_DEALS
 
 # As in the CRM itself, the opt-out of a deleted contact applies to every contact with that address.
 _CUSTOMERS: Final = """

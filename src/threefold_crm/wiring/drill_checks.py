@@ -34,10 +34,10 @@ from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.damage.estimates import figures
-from threefold_crm.readiness.incidents.opening import open_by_hand
+from threefold_crm.readiness.incidents.incidents import open_by_hand
 from threefold_crm.readiness.outreach.audience import count_reachable
-from threefold_crm.readiness.plan.export import export_plan, seats
-from threefold_crm.sql.database import Database
+from threefold_crm.readiness.plan.plan_reading import export_plan, seats
+from threefold_crm.sql.crm_database import Database
 
 _POLL_S: Final = 0.05
 _QUIET: Final = {

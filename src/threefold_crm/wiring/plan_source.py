@@ -19,10 +19,10 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold_crm.datalog.change_hub import publish_once
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.export import Estimates, export
-from threefold_crm.readiness.incidents.timeline import file_entries
+from threefold_crm.readiness.incidents.filed_timeline import file_entries
+from threefold_crm.readiness.readiness_export import Estimates, export
 from threefold_crm.request_context import Connection
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _POSITION: Final = """
     SELECT (SELECT system_identifier FROM pg_control_system()) AS system, NOT standby AS primary,

@@ -25,8 +25,8 @@ from tests.support.crm.edge_client import Answer, Client
 from tests.support.invariant import check_invariant
 from tests.support.waiting import Polls, delay, delay_thread
 from threefold.kernel.clock import SystemClock
-from threefold_crm.datalog import verification
-from threefold_crm.sql.database import Database
+from threefold_crm.datalog import hash_chains
+from threefold_crm.sql.crm_database import Database
 
 WORKERS = 6
 CHANGES = 22  # of each worker
@@ -204,6 +204,6 @@ async def _check(env: Api, ledger: Ledger, counters: list[str]) -> None:
     assert ledger.conflicts > 0
     assert ledger.replayed > 0
     async with Database(env.pg.dsn(), SystemClock()) as database, database.read() as connection:
-        report = await verification.verify(connection)
+        report = await hash_chains.verify(connection)
     assert report.sound, report.broken
     assert report.entries > sum(ledger.increments.values()) + len(ledger.created)

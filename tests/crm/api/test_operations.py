@@ -6,7 +6,7 @@ import ast
 from pathlib import Path
 
 from threefold_crm import api
-from threefold_crm.api.routes import OPERATIONS
+from threefold_crm.api.api_router import OPERATIONS
 
 
 def test_every_declared_handler_is_served() -> None:

@@ -17,13 +17,13 @@ import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.statements import World, recorded, world
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.model import phone_numbers
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import callers, merge
+from threefold_crm.records import callers, merging
 from threefold_crm.records import service as records
 from threefold_crm.sql.migrate import crm_set, migrate
 
@@ -124,16 +124,16 @@ async def test_duplicates_share_any_number_and_a_merge_keeps_all(desk: Desk) -> 
     await create("Twin A", "0221 4040401")
     full = await create("Full", *map(str, range(20)))
     async with desk.crm.database.write(SYSTEM) as tx:
-        groups = [each.rows for each in await merge.duplicates(tx.connection, CONTACTS)]
+        groups = [each.rows for each in await merging.duplicates(tx.connection, CONTACTS)]
         assert all(pair in [{row["id"] for row in rows} for rows in groups] for pair in pairs)
-        merged = await merge.merge(tx, CONTACTS, keep, drop, {"phone": "drop"})
+        merged = await merging.merge(tx, CONTACTS, keep, drop, {"phone": "drop"})
     assert await numbers(keep) == ["333", "222", "+49 69 4040403"]
     async with desk.crm.database.write(SYSTEM) as tx:
-        await merge.undo(tx, merged)
+        await merging.undo(tx, merged)
     assert await numbers(keep) == ["222", "+49 69 4040403"]
     with pytest.raises(Conflict, match="more than 21"):
         async with desk.crm.database.write(SYSTEM) as tx:
-            await merge.merge(tx, CONTACTS, keep, full)
+            await merging.merge(tx, CONTACTS, keep, full)
 
 
 async def test_every_search_finds_an_issue_by_its_number(desk: Desk) -> None:
@@ -231,7 +231,7 @@ async def test_a_call_continues_an_open_issue_also_after_a_merge(desk: Desk) -> 
     kept, dropped = [await desk.crm.create("contacts", full_name=name) for name in ("Kept", "Dropped")]
     case = await desk.crm.create("queries", contact_id=dropped["id"], subject="Open", priority=1, status="waiting")
     async with desk.crm.database.write(SYSTEM) as tx:
-        await merge.merge(tx, CONTACTS, kept["id"], dropped["id"])
+        await merging.merge(tx, CONTACTS, kept["id"], dropped["id"])
     after = await desk.call(contact_id=dropped["id"], case=f"queries:{case['id']}:3", priority=3, body="It is fixed.")
     assert (after["id"], after["priority"], after["status"]) == (case["id"], 1, "open")
     said = await desk.crm.pg.sql("SELECT channel, body FROM crm.interactions WHERE query_id = %s", [case["id"]])
@@ -257,7 +257,7 @@ async def test_contacts_without_an_address_are_not_duplicates(desk: Desk) -> Non
         assert made["email"] == ""
         ids.append(made["id"])
     async with desk.crm.database.read() as connection:
-        groups = await merge.duplicates(connection, CONTACTS)
+        groups = await merging.duplicates(connection, CONTACTS)
     assert not [row for group in groups for row in group.rows if str(row["id"]) in ids]
     assert "has no email address" in await desk.text(f"/records/contacts/{ids[0]}")
 
@@ -266,13 +266,13 @@ async def test_notes_follow_their_account(desk: Desk) -> None:
     kept, dropped = [(await desk.crm.create("accounts", name=name))["id"] for name in ("Ost", "Ost GmbH")]
     await desk.post(f"/records/accounts/{dropped}/notes", body="Pays <b>late</b>")
     async with desk.crm.database.write(SYSTEM) as tx:
-        merge_id = await merge.merge(tx, RECORD_TYPES["accounts"], kept, dropped)
+        merge_id = await merging.merge(tx, RECORD_TYPES["accounts"], kept, dropped)
     await desk.post(f"/records/accounts/{dropped}/notes", body="Typed before the merge")
     page = (await desk.pages.ask("GET", f"/records/accounts/{kept}/notes")).body.decode()
     assert "Pays &lt;b&gt;late" in page
     assert "Typed before the merge" in page
     async with desk.crm.database.write(SYSTEM) as tx:
-        await merge.undo(tx, merge_id)
+        await merging.undo(tx, merge_id)
     await desk.crm.delete("accounts", dropped)
     assert "Pays" not in await desk.text("/api/v1/notes")
     await desk.crm.restore("accounts", dropped)

@@ -15,10 +15,10 @@ from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases
 from threefold_crm.clocks import policies
 from threefold_crm.clocks.sla import ClockState, Office
-from threefold_crm.model.errors import Conflict, Forbidden, Invalid
+from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import merge
+from threefold_crm.records import merging
 from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -270,9 +270,9 @@ async def test_merge_of_two_cases_can_be_undone(env: Crm) -> None:
     late = await _write_as(env, customer(contact["id"]), cases.answer, QUERIES, two["id"], "to the old one")
     assert late["query_id"] == one["id"]
     async with env.database.read() as connection:
-        (entry,) = await merge.merges(connection, QUERIES)
+        (entry,) = await merging.merges(connection, QUERIES)
     assert (entry["kept"], entry["dropped"], entry["undoable"]) == ("a", "b", True)
-    await _write_as(env, emma, merge.undo, entry["id"])
+    await _write_as(env, emma, merging.undo, entry["id"])
     after = [await env.get("queries", case["id"]) for case in (one, two)]
     for old, new in zip(before, after, strict=True):
         same = set(old) - {"version", "updated_at", "updated_by", "updated_on", "status"}
@@ -280,7 +280,7 @@ async def test_merge_of_two_cases_can_be_undone(env: Crm) -> None:
     assert (await env.get("interactions", answer["id"]))["query_id"] == two["id"]
     assert (await env.get("interactions", late["id"]))["query_id"] == one["id"]
     with pytest.raises(Conflict, match="undone already"):
-        await _write_as(env, emma, merge.undo, entry["id"])
+        await _write_as(env, emma, merging.undo, entry["id"])
 
 
 async def test_unknown_case_is_not_found(env: Crm) -> None:

@@ -25,7 +25,7 @@ from threefold.storage.stores.store import Page
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import attachments
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.crm.database import EMPLOYEE, crm
 from threefold_crm.cases import saved_replies
-from threefold_crm.model.errors import Invalid, Stale
+from threefold_crm.model.crm_errors import Invalid, Stale
 
 
 async def test_a_saved_reply_is_not_overwritten_unseen() -> None:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from threefold_crm.clocks import case_states, sla
 from threefold_crm.clocks.sla import ClockState, Office
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 
 BERLIN = Office("Europe/Berlin")
 EVERY_NIGHT = Office("Europe/Berlin", time(0), time(23, 59, 59), tuple(range(7)))

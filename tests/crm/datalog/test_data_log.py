@@ -13,8 +13,8 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.postgres.cluster import BOTH
 from threefold.kernel.errors import BadInput, Damaged, NotFound
-from threefold_crm.datalog import feed, verification
-from threefold_crm.datalog.verification import DataLogReport
+from threefold_crm.datalog import changes_feed, hash_chains
+from threefold_crm.datalog.hash_chains import DataLogReport
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection
 
@@ -29,7 +29,7 @@ async def env(request: pytest.FixtureRequest) -> AsyncIterator[Crm]:
 
 async def verify(env: Crm) -> DataLogReport:
     async with env.database.read() as connection:
-        return await verification.verify(connection)
+        return await hash_chains.verify(connection)
 
 
 @asynccontextmanager
@@ -102,9 +102,9 @@ async def test_manipulation_is_detected(env: Crm, statement: str) -> None:
         wrong = [
             (id_, problem)
             for kind in ("accounts", "contacts", "tags", "queries", "deals")
-            for columns in [await verification._columns(connection, kind)]
-            async for id_, row, entries in verification._records(connection, kind)
-            if (problem := verification.problem_of(id_, kind, columns, row, entries))
+            for columns in [await hash_chains._columns(connection, kind)]
+            async for id_, row, entries in hash_chains._records(connection, kind)
+            if (problem := hash_chains.problem_of(id_, kind, columns, row, entries))
         ]
         assert wrong, statement
     assert (await verify(env)).sound
@@ -147,11 +147,11 @@ async def test_erased_entries_and_new_columns_keep_the_log_verifiable(env: Crm) 
         assert report.erased == 3
         async with manipulated(env, f"UPDATE crm.contacts SET nickname = 'x' WHERE id = '{later['id']}'") as connection:
             await connection.execute("SET LOCAL timezone = 'UTC'")
-            columns = await verification._columns(connection, "contacts")
+            columns = await hash_chains._columns(connection, "contacts")
             wrong = [
                 id_
-                async for id_, row, entries in verification._records(connection, "contacts")
-                if verification.problem_of(id_, "contacts", columns, row, entries)
+                async for id_, row, entries in hash_chains._records(connection, "contacts")
+                if hash_chains.problem_of(id_, "contacts", columns, row, entries)
             ]
             assert wrong == [later["id"]]
     finally:
@@ -160,20 +160,20 @@ async def test_erased_entries_and_new_columns_keep_the_log_verifiable(env: Crm) 
 
 async def test_feed_returns_every_change_once_including_late_commits(env: Crm) -> None:
     async with env.database.read() as connection:
-        start = await feed.latest_cursor(connection)
+        start = await changes_feed.latest_cursor(connection)
     async with await psycopg.AsyncConnection.connect(env.pg.dsn()) as slow:
         await slow.execute(
             "INSERT INTO crm.tags (id, name) VALUES (gen_random_uuid(), 'late')"
         )  # the oldest transaction, still open
         made = [await env.create("tags", name=f"t{number}") for number in range(5)]
         async with env.database.read() as connection:
-            rows, cursor = await feed.changes(connection, SYSTEM, start, 100)
+            rows, cursor = await changes_feed.changes(connection, SYSTEM, start, 100)
         assert rows == []  # the feed waits for older open transactions
         await slow.commit()
     seen = []
     async with env.database.read() as connection:
         while True:
-            rows, following = await feed.changes(connection, SYSTEM, cursor, 2)
+            rows, following = await changes_feed.changes(connection, SYSTEM, cursor, 2)
             seen += rows
             if not rows:
                 assert following == cursor
@@ -183,15 +183,15 @@ async def test_feed_returns_every_change_once_including_late_commits(env: Crm) -
     assert [row["record_id"] for row in seen[1:]] == [tag["id"] for tag in made]
     async with env.database.read() as connection:
         with pytest.raises(NotFound):
-            await feed.changes(connection, customer(made[0]["id"]), None)
+            await changes_feed.changes(connection, customer(made[0]["id"]), None)
         for nonsense in ("", "x", "MS4y.", "LTEuMg", "💥"):
             with pytest.raises(BadInput):
-                await feed.changes(connection, SYSTEM, nonsense)
+                await changes_feed.changes(connection, SYSTEM, nonsense)
 
 
 async def test_feed_is_complete_with_concurrent_writers(env: Crm) -> None:
     async with env.database.read() as connection:
-        cursor = await feed.latest_cursor(connection)
+        cursor = await changes_feed.latest_cursor(connection)
     made: set[str] = set()
     stop = asyncio.Event()
 
@@ -205,7 +205,7 @@ async def test_feed_is_complete_with_concurrent_writers(env: Crm) -> None:
         while True:
             last = stop.is_set()
             async with env.database.read() as connection:
-                rows, cursor = await feed.changes(connection, SYSTEM, cursor, 7)
+                rows, cursor = await changes_feed.changes(connection, SYSTEM, cursor, 7)
             seen += [str(row["record_id"]) for row in rows]
             if last and not rows:
                 return seen
@@ -231,9 +231,9 @@ async def test_feed_is_in_numeric_order_of_transaction_ids() -> None:
         seen, cursor = [], None
         async with env.database.read() as reading:
             while True:
-                found, cursor = await feed.changes(reading, SYSTEM, cursor, 60)
+                found, cursor = await changes_feed.changes(reading, SYSTEM, cursor, 60)
                 seen += [row["record_id"] for row in found]
                 if not found:
                     break
-            assert await feed.latest_cursor(reading) == cursor
+            assert await changes_feed.latest_cursor(reading) == cursor
         assert seen == [row[0] for row in rows]

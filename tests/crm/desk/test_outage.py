@@ -16,7 +16,7 @@ from threefold.kernel.protocols.desk_protocol import SendingSite, SiteHeartbeat
 from threefold_crm.desk import issues
 from threefold_crm.desk.site_link import SiteLink
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.incidents.opening import open_by_hand
+from threefold_crm.readiness.incidents.incidents import open_by_hand
 
 BEAT = SiteHeartbeat("old-host", "7/1", 3600)
 RECOVERED = SiteHeartbeat("new-host", "7/2", 3600)

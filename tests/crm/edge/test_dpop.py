@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.crm.edge_client import Key, b64, unb64
 from threefold_crm.edge.dpop import MAX_CLOCK_SKEW, MAX_PROOF_LENGTH, Proof, check, token_hash
-from threefold_crm.edge.errors import BadProof
+from threefold_crm.edge.edge_errors import BadProof
 
 NOW = datetime(2026, 11, 24, 12, 0, tzinfo=UTC)
 ADDRESS = "https://crm.example/api/v1/queries"

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from tests.support.crm.edge_client import Key
 from threefold_crm.edge.dpop import check
-from threefold_crm.edge.errors import BadProof
+from threefold_crm.edge.edge_errors import BadProof
 
 NOW = datetime(2026, 11, 24, 12, 0, tzinfo=UTC)
 ADDRESS = "https://crm.example/api/v1/queries"

@@ -23,7 +23,7 @@ from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.sql import server_monitor
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 from threefold_crm.sql.server_monitor import ServerStatus, choose_servers, split_conninfo
 

@@ -6,11 +6,11 @@ import pytest
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
-from threefold_crm.edge.errors import TooLarge, TooMany
+from threefold_crm.edge.edge_errors import TooLarge, TooMany
 from threefold_crm.edge.headers import RequestHeaders, client_address, origin_of, with_security_headers
 from threefold_crm.edge.problems import problem_of
 from threefold_crm.edge.request_body import RequestBody, max_body_bytes
-from threefold_crm.model.errors import Invalid, NotSaved, Stale
+from threefold_crm.model.crm_errors import Invalid, NotSaved, Stale
 
 OURS = origin_of("https://crm.example")
 LOCAL = origin_of("http://localhost:8000")

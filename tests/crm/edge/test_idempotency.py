@@ -177,9 +177,9 @@ async def test_server_recovers_after_the_database_was_stopped(crm: Crm, admin: C
 
 async def test_old_responses_and_expired_proofs_are_deleted(crm: Crm, admin: Client) -> None:
     from threefold.kernel.clock import SystemClock
-    from threefold_crm.edge.components import Edge
+    from threefold_crm.edge.edge_components import Edge
     from threefold_crm.edge.headers import origin_of
-    from threefold_crm.sql.database import Database
+    from threefold_crm.sql.crm_database import Database
 
     change_name, old, new = uuid4().hex, uuid4().hex, uuid4().hex
     post(admin, change_name, old), post(admin, change_name, new)

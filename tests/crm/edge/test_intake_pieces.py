@@ -20,10 +20,10 @@ from threefold.kernel.errors import Damaged, Unavailable
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.stores.store import Unknown
 from threefold_crm.edge import deferrable
-from threefold_crm.edge import intake as intake_pieces
+from threefold_crm.edge import deferred_requests as intake_pieces
 from threefold_crm.edge.deferrable import Envelope, content_of
-from threefold_crm.edge.errors import TooMany
-from threefold_crm.edge.intake import DeferrableRequest, DeferredRequests
+from threefold_crm.edge.deferred_requests import DeferrableRequest, DeferredRequests
+from threefold_crm.edge.edge_errors import TooMany
 from threefold_crm.model.permissions import Actor, UserRole
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)

@@ -31,13 +31,13 @@ from tests.support.waiting import HANG_S, forever, processor_budget, run_ready_t
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold_crm.edge import authentication, dpop
-from threefold_crm.edge.app import edge_migrations
 from threefold_crm.edge.authentication import Authenticator
-from threefold_crm.edge.components import Edge
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.edge.dpop import Proof
-from threefold_crm.edge.errors import BadProof
+from threefold_crm.edge.edge_components import Edge
+from threefold_crm.edge.edge_errors import BadProof
 from threefold_crm.edge.headers import PublicOrigin
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -23,11 +23,11 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold_crm.edge import invitations
 from threefold_crm.edge.audit import AuditBuffer
-from threefold_crm.edge.erasure import erase_from_edge
+from threefold_crm.edge.edge_erasure import erase_from_edge
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

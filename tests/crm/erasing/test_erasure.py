@@ -17,15 +17,15 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.mail_samples import address, deliver, message
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold_crm.cases import cases
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.erasing import erasure, other_records
 from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.exchange import imports
-from threefold_crm.mail_out import copies
-from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.mail_out import case_cc
+from threefold_crm.model.crm_errors import Conflict, Forbidden
 from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import attachments, batches, merge, views
+from threefold_crm.records import attachments, batches, merging, views
 from threefold_crm.request_context import Row, Tx
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -70,7 +70,7 @@ async def _create_merged_contacts(env: Crm) -> tuple[Row, Row]:
         await _write_as(env, EMPLOYEE, views.save, CONTACTS, "all example addresses", "email.contains=example")
         await _write_as(env, EMPLOYEE, batches.apply, QUERIES, [(case["id"], None)], {"subject": f"about {SECRET}"})
         made.append(contact)
-    await _write_as(env, EMPLOYEE, merge.merge, CONTACTS, made[0]["id"], made[1]["id"], {"email": "drop"})
+    await _write_as(env, EMPLOYEE, merging.merge, CONTACTS, made[0]["id"], made[1]["id"], {"email": "drop"})
     return made[0], made[1]
 
 
@@ -86,9 +86,9 @@ async def _tables_with_name(env: Crm, text: str = SECRET) -> list[str]:
     return tables_found
 
 
-async def _verify(env: Crm) -> verification.DataLogReport:
+async def _verify(env: Crm) -> hash_chains.DataLogReport:
     async with env.database.read() as connection:
-        return await verification.verify(connection)
+        return await hash_chains.verify(connection)
 
 
 async def test_erasure_removes_a_person_everywhere_and_keeps_the_log_verifiable(env: Crm, tmp_path: Path) -> None:
@@ -132,9 +132,9 @@ async def test_erasure_removes_a_person_everywhere_and_keeps_the_log_verifiable(
     assert {UUID(line["contact"]) for line in lines} == {contact["id"], other["id"]}
     assert all(set(line) == {"contact", "at"} for line in lines)
     async with env.database.read() as connection:
-        (merged,) = await merge.merges(connection, CONTACTS, 1)
+        (merged,) = await merging.merges(connection, CONTACTS, 1)
     with pytest.raises(Conflict, match="erased"):
-        await _write_as(env, EMPLOYEE, merge.undo, merged["id"])
+        await _write_as(env, EMPLOYEE, merging.undo, merged["id"])
     await _write_as(env, SYSTEM, erasure.erase, contact["id"], "again", ledger)
     assert (await _verify(env)).sound
 
@@ -182,7 +182,7 @@ async def test_a_person_in_cc_is_erased_from_the_issue_of_another_customer(env, 
     piet, first = "piet.quast@example.com", "<first@example.com>"
     issue = await deliver(env.database, message(sender=address(), Message_ID=first, Cc=piet))
     answer = await _write_as(env, EMPLOYEE, cases.answer, QUERIES, issue.record_id, "Here it is.")
-    await _write_as(env, EMPLOYEE, copies.send, answer["id"], shown=[piet], added=[])
+    await _write_as(env, EMPLOYEE, case_cc.send, answer["id"], shown=[piet], added=[])
     reply = await deliver(env.database, message(sender=piet, In_Reply_To=first))
     assert {"mail_copies", "outgoing_mail", "incoming_mail"} <= set(await _tables_with_name(env, piet))
     await _erase(env, {"id": reply.contact_id}, tmp_path)
@@ -240,8 +240,8 @@ async def test_recovery_to_an_earlier_time_erases_again(tmp_path: Path) -> None:
         await asyncio.to_thread(env.pg.run, "psql", "-q", "-v", "ON_ERROR_STOP=1", "-f", dump, env.pg.dsn())
         assert set(await _tables_with_name(env)) >= {"contacts", "queries", "blobs"}
         async with env.database.read() as connection:
-            (merged,) = await merge.merges(connection, CONTACTS)
-        await _write_as(env, EMPLOYEE, merge.undo, merged["id"])
+            (merged,) = await merging.merges(connection, CONTACTS)
+        await _write_as(env, EMPLOYEE, merging.undo, merged["id"])
         assert set(await erasure.replay(env.database, ledger)) == {contact["id"], other["id"]}
         assert await _tables_with_name(env) == []
         assert await erasure.replay(env.database, ledger) == []

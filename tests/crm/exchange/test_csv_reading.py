@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from tests.support.crm.import_files import table, workbook
 from threefold_crm.exchange import csv_reading, file_reading, import_cells
 from threefold_crm.exchange.table_layout import TableRow
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 
 TABLE = "name,city\nMüller,Köln\n"
 

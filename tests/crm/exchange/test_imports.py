@@ -16,11 +16,11 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.waiting import HANG_S
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.exchange import exports, import_files, import_rules, imports
 from threefold_crm.exchange.imports import Choices
-from threefold_crm.model import validation
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model import field_validation
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.list_query import Filter, ListQuery, parse
 from threefold_crm.model.permissions import SYSTEM, Actor
 from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType
@@ -85,7 +85,7 @@ async def test_file_is_uploaded_checked_and_imported(env: Crm) -> None:
     with pytest.raises(Conflict, match="done"):
         await _write_as(env, EMPLOYEE, imports.run, row["id"])
     async with env.database.read() as connection:
-        assert (await verification.verify(connection)).sound
+        assert (await hash_chains.verify(connection)).sound
 
 
 async def test_one_invalid_row_prevents_the_import(env: Crm) -> None:
@@ -175,7 +175,7 @@ async def test_update_keeps_values_that_the_file_lacks(env: Crm) -> None:
         2,
     )
     async with env.database.read() as connection:
-        assert (await verification.verify(connection)).sound
+        assert (await hash_chains.verify(connection)).sound
 
 
 async def test_products_and_accounts_are_imported(env: Crm) -> None:
@@ -316,7 +316,7 @@ async def test_undo_keeps_the_data_log_verifiable(env: Crm) -> None:
     back = await env.get("contacts", old["id"])
     assert [field.name for field in CONTACTS.fields if back[field.name] != old[field.name]] == []
     async with env.database.read() as connection:
-        assert (await verification.verify(connection)).sound
+        assert (await hash_chains.verify(connection)).sound
 
 
 async def _export(env: Crm, kind: Any, query: ListQuery, *columns: str, **more: Any) -> bytes:
@@ -413,7 +413,7 @@ def _valid_alone(field: Field, cell: str) -> bool:
     if field.name == "country" and len(cell) == 1:
         return False
     try:
-        validation.parse_text(field, cell)
+        field_validation.parse_text(field, cell)
     except ValueError:
         return False
     return True

@@ -8,15 +8,15 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, crm
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.exchange import imports
 from threefold_crm.exchange.import_choices import ImportChoices
 from threefold_crm.exchange.import_plan import ImportPlan
 from threefold_crm.mail_out import outreach_mail
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import merge
+from threefold_crm.records import merging
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 CONTACTS = RECORD_TYPES["contacts"]
@@ -27,7 +27,7 @@ async def env():
     async with crm() as running:
         yield running
         async with running.database.read() as connection:
-            assert (await verification.verify(connection)).sound
+            assert (await hash_chains.verify(connection)).sound
 
 
 async def do(env, operation, *args):
@@ -116,17 +116,17 @@ async def test_an_opt_out_that_a_merge_brought_outlives_the_undo_of_an_import(en
     kept, dropped = await env.contact(), await env.contact()
     await opts_out(env, dropped)
     first = await opted_out_by_import(env, kept)
-    await do(env, merge.merge, CONTACTS, kept["id"], dropped["id"])
+    await do(env, merging.merge, CONTACTS, kept["id"], dropped["id"])
     await undone(env, first)
     assert await state(env, kept) == (True, "merge", False)
 
 
 async def test_the_undo_of_a_merge_keeps_what_the_customer_chose_since(env):
     kept, dropped = await env.contact(), await env.contact(do_not_contact=True, no_calls=True)
-    merged = await do(env, merge.merge, CONTACTS, kept["id"], dropped["id"])
+    merged = await do(env, merging.merge, CONTACTS, kept["id"], dropped["id"])
     assert await state(env, kept) == (True, "merge", True)
     await opts_out(env, kept)
-    await do(env, merge.undo, merged)
+    await do(env, merging.undo, merged)
     assert await state(env, kept) == (True, "customer", False)
 
 

@@ -11,7 +11,7 @@ import pytest
 from threefold_crm.exchange import file_kinds, file_reading, import_kinds, ticket_reading
 from threefold_crm.exchange.import_values import RowFormat
 from threefold_crm.exchange.ticket_values import TicketReader
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
 
 TICKET = json.dumps({"id": 1, "subject": "Leak", "requester_id": 3, "description": "ü" * 900}, ensure_ascii=False)

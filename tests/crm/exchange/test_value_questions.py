@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from threefold_crm.exchange import column_mapping, value_counts, value_questions
-from threefold_crm.exchange.import_phones import ConsentReader
+from threefold_crm.exchange.combined_columns import ConsentReader
 from threefold_crm.exchange.value_questions import ValueSurvey
 from threefold_crm.model.record_types import RECORD_TYPES
 

@@ -10,7 +10,7 @@ import pytest
 
 from threefold.kernel.protocols.webhook_signature import sign, verify_signature
 from threefold_crm.exchange import webhook_rules
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 
 SECRET, BODY, AT = "shh", b'{"id":"1"}', 1_800_000_000
 

@@ -28,7 +28,7 @@ from threefold.kernel.errors import NotFound
 from threefold.kernel.protocols.webhook_signature import verify_signature
 from threefold_crm.exchange import webhook_rules, webhooks
 from threefold_crm.exchange.webhook_delivery import DeliveryWorker, WebhookClient, create_deliveries
-from threefold_crm.model.errors import Conflict, Forbidden, Invalid, Stale
+from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid, Stale
 from threefold_crm.model.permissions import SYSTEM, Actor
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

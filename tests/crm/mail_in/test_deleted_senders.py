@@ -14,7 +14,7 @@ from threefold_crm.mail_in import set_aside
 from threefold_crm.mail_in.filing import MailOutcome
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import merge
+from threefold_crm.records import merging
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -51,7 +51,7 @@ async def test_filing_the_message_restores_the_one_contact(desk: Crm, way: str) 
     elif way == "merged":
         dropped = await contact_with(desk, sender)
         async with desk.database.write(SYSTEM) as tx:
-            await merge.merge(tx, RECORD_TYPES["contacts"], contact, dropped, {})
+            await merging.merge(tx, RECORD_TYPES["contacts"], contact, dropped, {})
     elif way == "forward":
         await desk.create("users", full_name="Emil", email="emil@example.org", role="employee")
         text = f"---------- Forwarded message ---------\nFrom: Dora <{sender}>\nSubject: Help\n\nIt is broken."

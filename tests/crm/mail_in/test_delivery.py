@@ -30,12 +30,12 @@ from tests.support.waiting import HANG_S, delay, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold_crm.edge import read_only_state
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.mail_in import parser
 from threefold_crm.mail_in.mailbox import ImapFolder, Mailbox, MailboxReader
-from threefold_crm.model.errors import NotSaved
+from threefold_crm.model.crm_errors import NotSaved
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

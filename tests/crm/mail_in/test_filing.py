@@ -15,16 +15,16 @@ from tests.support.crm.database import Crm, crm, customer
 from tests.support.crm.mail_samples import OWN, address, deliver, delivery_report, message
 from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.mail_in import filing, parser, senders, set_aside, stored
+from threefold_crm.mail_in import filing, parser, senders, set_aside, stored_mail
 from threefold_crm.mail_in.filing import Filed, MailOutcome
 from threefold_crm.mail_out import identifiers
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import attachments, merge
+from threefold_crm.records import attachments, merging
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]
@@ -36,7 +36,7 @@ async def desk() -> AsyncIterator[Crm]:
     async with crm(wait=60) as running:
         yield running
         async with running.database.read() as connection:
-            assert (await verification.verify(connection)).sound
+            assert (await hash_chains.verify(connection)).sound
 
 
 class Thread:
@@ -86,7 +86,7 @@ async def test_an_unknown_sender_opens_an_issue_and_waits_for_confirmation(desk:
     async with desk.database.write(SYSTEM) as tx:
         files = await attachments.of_messages(tx.connection, customer(contact["id"]), [case["id"]])
         assert [each["name"] for each in files[case["id"]]] == ["screen.png"]
-        assert (await stored.details_of(tx.connection, [case["id"]]))[case["id"]]["sender"] == sender
+        assert (await stored_mail.details_of(tx.connection, [case["id"]]))[case["id"]]["sender"] == sender
         assert (await senders.unconfirmed(tx.connection, 1))[0]["id"] == contact["id"]
         await senders.confirm(tx, contact["id"])
         assert contact["id"] not in [each["id"] for each in await senders.unconfirmed(tx.connection, 100)]
@@ -101,7 +101,7 @@ async def test_a_reply_reopens_its_issue_and_keeps_the_quotation_apart(desk: Crm
     assert await count(desk, "attachments WHERE interaction_id = %s", answer["id"]) == 1
     assert await count(desk, "outgoing_mail WHERE to_address = %s", thread.sender) == 1
     async with desk.database.read() as connection:
-        details = await stored.details_of(connection, [answer["id"]])
+        details = await stored_mail.details_of(connection, [answer["id"]])
     assert details[answer["id"]]["quoted"].endswith("> Solved?")
 
 
@@ -136,7 +136,7 @@ async def test_both_addresses_of_merged_contacts_belong_to_the_customer(desk: Cr
     kept, dropped = await Thread(desk).open(), await Thread(desk).open()
     async with desk.database.write(SYSTEM) as tx:
         ids = kept.filed.contact_id, dropped.filed.contact_id
-        await merge.merge(tx, RECORD_TYPES["contacts"], *ids, {"email": email})
+        await merging.merge(tx, RECORD_TYPES["contacts"], *ids, {"email": email})
     assert [(await each.reply()).outcome for each in (kept, dropped)] == [MailOutcome.ANSWER] * 2
 
 
@@ -226,9 +226,9 @@ async def test_only_the_source_of_a_message_dismissed_long_ago_is_dropped(desk: 
         if raw is old:
             await desk.pg.sql("UPDATE crm.incoming_mail SET dismissed_at = '2020-01-01' WHERE id = %s", [id_])
     async with desk.database.read() as connection:
-        assert await stored.source_of(connection, await row_id(desk, recent)) == recent
+        assert await stored_mail.source_of(connection, await row_id(desk, recent)) == recent
         with pytest.raises(NotFound):
-            await stored.source_of(connection, await row_id(desk, old))
+            await stored_mail.source_of(connection, await row_id(desk, old))
 
 
 async def test_a_message_that_the_database_refuses_is_kept_without_partial_records(desk: Crm) -> None:

@@ -23,7 +23,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.settings.sections.sections import load_crm
 from threefold_crm.mail_in.mailbox import ImapFolder, MailboxReader
-from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
+from threefold_crm.wiring.mail_wiring import mailbox_of, smtp_server_of
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")
 IMAP = 'imap_server = "127.0.0.1:993"\n'

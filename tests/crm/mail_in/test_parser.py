@@ -10,10 +10,10 @@ import pytest
 from tests.support.crm.mail_samples import delivery_report, message
 from tests.support.waiting import processor_budget
 from threefold_crm.mail_in import html_text, parser, quotes
-from threefold_crm.mail_in.bounces import Category
+from threefold_crm.mail_in.automatic_mail import Category
 from threefold_crm.mail_in.parser import parse
+from threefold_crm.model.field_validation import validate_new
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.model.validation import validate_new
 
 HEAD = b"From: Carla <carla@example.com>\nSubject: Printer\n"
 GERMAN = "Grüße aus Köln, das Gerät kostet 20 €."

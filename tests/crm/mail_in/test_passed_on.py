@@ -14,12 +14,12 @@ from tests.support.crm.mail_samples import OWN, address, deliver, message
 from threefold.kernel.errors import NotFound
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.mail_in import accepted_lists, filing, parser, set_aside, stored
+from threefold_crm.mail_in import accepted_lists, filing, parser, set_aside, stored_mail
 from threefold_crm.mail_in.filing import Filed, MailOutcome
-from threefold_crm.mail_out import copies
-from threefold_crm.model.errors import Invalid
+from threefold_crm.mail_out import case_cc
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.pages.employee import record
+from threefold_crm.pages.employee import record_page
 from threefold_crm.records import attachments
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -178,9 +178,9 @@ async def test_the_html_is_shown_until_the_text_is_edited(desk: Crm) -> None:
     issue = await desk.get("queries", filed.record_id)
     async with desk.database.read() as connection:
         for body, as_html in ((issue["body"], True), ("My PIN is removed.", False)):
-            first = await record.first_message(connection, SYSTEM, issue | {"body": body})
+            first = await record_page.first_message(connection, SYSTEM, issue | {"body": body})
             assert first["as_html"] is as_html
-        assert await stored.source_of(connection, first["mail"]["mail_id"]) == raw
+        assert await stored_mail.source_of(connection, first["mail"]["mail_id"]) == raw
 
 
 async def test_an_erasure_removes_the_sources_that_name_the_person(desk: Crm, tmp_path: Path) -> None:
@@ -235,9 +235,9 @@ async def test_a_lists_author_adds_no_address_to_cc(desk: Crm) -> None:
     thread = await Thread(desk).open()
     filed = await thread.reply(sender=f"V via Desk <{OWN}>", X_Original_Sender=thread.sender, Cc=address(), **GROUP)
     async with desk.database.read() as connection:
-        assert (await stored.details_of(connection, [filed.interaction_id]))[filed.interaction_id]["via"] == OWN
+        assert (await stored_mail.details_of(connection, [filed.interaction_id]))[filed.interaction_id]["via"] == OWN
         [suggested] = await desk.pg.sql("SELECT address FROM crm.mail_copies WHERE case_id = %s", [thread.id])
-        assert not await copies.is_in_cc(connection, thread.id, suggested[0])
+        assert not await case_cc.is_in_cc(connection, thread.id, suggested[0])
 
 
 async def test_a_claimed_author_does_not_reach_the_flood_limit(desk: Crm, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.crm.database import crm
 from tests.support.crm.mail_samples import OWN, deliver, delivery_report, message
-from threefold_crm.mail_in.bounces import Category
+from threefold_crm.mail_in.automatic_mail import Category
 from threefold_crm.mail_in.parser import Mail, parse
 
 US = f"Support <{OWN}>"

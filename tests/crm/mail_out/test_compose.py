@@ -13,7 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.mail_out import identifiers, refusals
+from threefold_crm.mail_out import attempts as refusals
+from threefold_crm.mail_out import identifiers
 from threefold_crm.mail_out.compose import Identity, OutgoingFile, compose, envelope_address
 
 IDENTITY = Identity("support@example.org", "Nordwind", "https://crm.example.org/")

@@ -22,7 +22,7 @@ from tests.support.postgres.cluster import Cluster
 from tests.support.postgres.pair import pair
 from tests.support.waiting import delay, delay_thread, outlast, until
 from threefold.kernel.clock import SystemClock
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.slow

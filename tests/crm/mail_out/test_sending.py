@@ -16,12 +16,12 @@ from tests.support.invariant import check_invariant
 from tests.support.monitoring.receivers import tls_context
 from tests.support.ports import free_port
 from threefold_crm.cases import cases
-from threefold_crm.mail_out import overview, queue, threads, transitions
+from threefold_crm.mail_out import mail_queue, queue_overview, threads, transitions
 from threefold_crm.mail_out.smtp import SmtpServer
-from threefold_crm.model.errors import Conflict, NotSaved
+from threefold_crm.model.crm_errors import Conflict, NotSaved
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import attachments, merge
+from threefold_crm.records import attachments, merging
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]
@@ -48,7 +48,7 @@ async def state_of(desk: Crm, interaction) -> str | None:
 
 async def toast_of(desk: Crm, interaction) -> str:
     async with desk.database.write(EMPLOYEE) as tx:
-        return await queue.describe_answer(tx, interaction)
+        return await mail_queue.describe_answer(tx, interaction)
 
 
 async def send_all(desk: Crm, server, journal) -> None:
@@ -105,9 +105,9 @@ async def test_a_customer_without_an_address_gets_the_answer_when_one_is_added(d
     row = await answer(desk, case)
     assert await state_of(desk, row) == "Not sent: the customer has no e-mail address"
     with pytest.raises(Conflict):
-        await act(desk, overview.send_again)
+        await act(desk, queue_overview.send_again)
     await desk.update("contacts", await desk.get("contacts", case["contact_id"]), email="new@example.com")
-    await act(desk, overview.send_again)
+    await act(desk, queue_overview.send_again)
     with smtp_server() as inbox:
         await send_all(desk, inbox.port, tmp_path)
     assert [each.recipients for each in inbox.received] == [["new@example.com"]]
@@ -146,11 +146,11 @@ async def test_a_bounce_fails_the_message_and_a_resend_has_a_new_message_id(desk
         await send_all(desk, inbox.port, tmp_path)
         for expected in ("Delivery failed: mailbox full", "Sent"):  # the second time, the bounce is an old one
             async with desk.database.write(SYSTEM) as tx:
-                assert await queue.mark_bounced(tx, inbox.received[0].message["Message-ID"], "mailbox\nfull")
-                assert not await queue.mark_bounced(tx, "<other@example.com>", "")
+                assert await mail_queue.mark_bounced(tx, inbox.received[0].message["Message-ID"], "mailbox\nfull")
+                assert not await mail_queue.mark_bounced(tx, "<other@example.com>", "")
             assert await state_of(desk, row) == expected
             if expected != "Sent":
-                await act(desk, overview.send_again)
+                await act(desk, queue_overview.send_again)
                 await send_all(desk, inbox.port, tmp_path)
     assert len({each.message["Message-ID"] for each in inbox.received}) == 2
 
@@ -191,7 +191,7 @@ async def test_a_message_over_the_servers_limit_fails_with_both_sizes(desk, tmp_
 async def test_withdrawn_cancelled_and_old_answers_are_not_sent(desk, tmp_path) -> None:
     case = await new_case(desk)
     cancelled = await answer(desk, case)
-    await act(desk, overview.cancel)
+    await act(desk, queue_overview.cancel)
     deleted, internal, old = [await answer(desk, case) for _ in range(3)]
     await desk.delete("interactions", deleted["id"])
     await desk.update("interactions", internal, internal=True)
@@ -267,7 +267,7 @@ async def test_the_former_customer_of_an_issue_gets_nothing(desk, tmp_path, mome
         await send_all(desk, inbox.port, tmp_path)
         assert inbox.received == []
         assert await state_of(desk, row) == "Delivery failed: the issue has another customer now"
-        await act(desk, overview.send_again)
+        await act(desk, queue_overview.send_again)
         await send_all(desk, inbox.port, tmp_path)
     assert [each.message["To"] for each in inbox.received] == ["Otto Other <otto@example.com>"]
     assert await desk.pg.sql("SELECT contact_id FROM crm.outgoing_mail") == [(other["id"],)]
@@ -277,7 +277,7 @@ async def test_merges_do_not_stop_an_answer(desk, tmp_path) -> None:
     case, kept = await new_case(desk), await new_case(desk, email="second@example.com")
     await answer(desk, case)
     async with desk.database.write(SYSTEM) as tx:
-        await merge.merge(tx, RECORD_TYPES["contacts"], kept["contact_id"], case["contact_id"], {})
+        await merging.merge(tx, RECORD_TYPES["contacts"], kept["contact_id"], case["contact_id"], {})
         await cases.merge_cases(tx, QUERIES, kept["id"], case["id"])
     with smtp_server() as inbox:
         await send_all(desk, inbox.port, tmp_path)
@@ -290,7 +290,7 @@ async def test_nothing_is_sent_for_a_deleted_issue_or_to_a_former_employee(desk,
     await desk.update("queries", case, assignee_id=user["id"])
     await answer(desk, case)
     async with desk.database.write(SYSTEM) as tx:
-        await queue.send_receipt(tx, "queries", case)
+        await mail_queue.send_receipt(tx, "queries", case)
     await desk.update("users", user, active=False)
     await desk.delete("queries", case["id"])
     with smtp_server() as inbox:
@@ -304,5 +304,5 @@ async def test_a_cancelled_message_may_have_arrived_after_an_attempt_without_an_
     with smtp_server() as inbox:
         inbox.at_message = lambda _: CUT_OFF
         await send_all(desk, inbox.port, tmp_path)
-    await act(desk, overview.cancel)
+    await act(desk, queue_overview.cancel)
     assert await state_of(desk, row) == "Possibly sent, and not repeated: cancelled by Emma"

@@ -19,9 +19,9 @@ from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold_crm.cases import cases
 from threefold_crm.clocks import answer_clocks
-from threefold_crm.edge.background import running_tasks
+from threefold_crm.edge.serving_tasks import running_tasks
 from threefold_crm.mail_in import filing, parser
-from threefold_crm.mail_out import overview
+from threefold_crm.mail_out import queue_overview
 from threefold_crm.mail_out.sender import MailSender
 from threefold_crm.mail_out.smtp import SmtpServer
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
@@ -83,7 +83,7 @@ class Office(Desk):
 
     async def send_failed_again(self) -> tuple[int, int]:
         async with self.crm.database.write(EMPLOYEE) as tx:
-            return await overview.send_failed_again(tx)
+            return await queue_overview.send_failed_again(tx)
 
     async def clocks(self, case: Row) -> tuple[str, bool, bool]:
         """The status, whether the first response counts, and whether the resolution's clock stands still."""

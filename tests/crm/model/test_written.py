@@ -11,7 +11,7 @@ from hypothesis import given, seed
 from hypothesis import strategies as st
 
 from threefold_crm.model import written_dates, written_numbers, written_values
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NOW = datetime(2026, 12, 18, 10, 15, tzinfo=BERLIN)  # a Friday

@@ -22,18 +22,18 @@ from tests.support.waiting import HANG_S, next_poll, until
 from threefold.kernel.clock import SystemClock
 from threefold_crm.cases import cases
 from threefold_crm.clocks.escalation import escalation
+from threefold_crm.datalog.case_presence import CaseVisit
 from threefold_crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
-from threefold_crm.datalog.presence import CaseVisit
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox, unread
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels
 from threefold_crm.records import batches
 from threefold_crm.request_context import RecordChange, Row
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -12,7 +12,7 @@ import psycopg
 from tests.support.crm.database import crm
 from tests.support.crm.set_aside import SET_ASIDE_SQL
 from tests.support.crm.statements import world
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.permissions import Actor, UserRole

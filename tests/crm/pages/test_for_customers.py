@@ -8,10 +8,10 @@ import pytest
 from fastapi import FastAPI, Request
 
 from tests.support.crm.services import NO_EDGE
+from threefold_crm.crm_services import provide
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages.assembly import problem_page
-from threefold_crm.services import provide
 
 
 @pytest.mark.parametrize("status", [500, 503])

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.crm.database import crm
 from tests.support.crm.statements import world
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.permissions import Actor, UserRole
 
 FORM = {"content-type": "application/x-www-form-urlencoded"}

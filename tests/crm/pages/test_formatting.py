@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import QUERY_STATES, REQUEST_STATES
 from threefold_crm.model.serving_site import ServingSite

@@ -9,9 +9,9 @@ from uuid import UUID
 import pytest
 from pydantic import TypeAdapter
 
-from threefold_crm.api import about, params, request_parsing
-from threefold_crm.api.operations import Param
-from threefold_crm.model.errors import Invalid
+from threefold_crm.api import about_operations, params, request_parsing
+from threefold_crm.api.operation_types import Param
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.pages import query_parameters
 
 ID = "0199a3c2-7d10-7f3a-9c55-2f6f0d8a4b11"
@@ -19,7 +19,10 @@ ID = "0199a3c2-7d10-7f3a-9c55-2f6f0d8a4b11"
 
 def test_missing_parameters_have_their_defaults() -> None:
     assert request_parsing.query([("limit", "7")], [params.LIMIT, params.AFTER]) == {"limit": 7, "after": None}
-    assert request_parsing.query([("q", "x")], [about.Q, about.SEARCH_LIMIT]) == {"q": "x", "limit": 20}
+    assert request_parsing.query([("q", "x")], [about_operations.Q, about_operations.SEARCH_LIMIT]) == {
+        "q": "x",
+        "limit": 20,
+    }
 
 
 @pytest.mark.parametrize(
@@ -30,7 +33,7 @@ def test_missing_parameters_have_their_defaults() -> None:
         (params.AS_OF, "2026-11-24"),
         (params.NAME, " "),
         (params.NAME, "x" * 201),
-        (about.Q, "x" * 201),
+        (about_operations.Q, "x" * 201),
         (Param("choice", "", params.choice("a", "b")), "c"),
     ],
 )
@@ -42,7 +45,7 @@ def test_the_api_names_an_invalid_parameter(param: Param, text: str) -> None:
 
 def test_unknown_repeated_and_missing_parameters_are_errors() -> None:
     with pytest.raises(Invalid) as refused:
-        request_parsing.query([("limit", "1"), ("limit", "2"), ("x", "")], [about.Q, params.LIMIT])
+        request_parsing.query([("limit", "1"), ("limit", "2"), ("x", "")], [about_operations.Q, params.LIMIT])
     assert set(refused.value.fields) == {"q", "limit", "x"}
 
 

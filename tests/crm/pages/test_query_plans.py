@@ -24,11 +24,11 @@ from tests.support.crm.database import Crm, crm
 from tests.support.crm.statements import Sent, World, recorded, world
 from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import case_states
-from threefold_crm.edge.app import edge_migrations
-from threefold_crm.model.errors import Forbidden
+from threefold_crm.edge.crm_app import edge_migrations
+from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, STAGES
-from threefold_crm.pages import listing
+from threefold_crm.pages import list_urls
 from threefold_crm.pages.employee.board import LANES
 from threefold_crm.sql.migrate import crm_set, migrate
 
@@ -196,7 +196,7 @@ def _staff_pages(records: dict[str, UUID]) -> list[str]:
         targets += [f"/records/{name}", f"/bin?kind={name}", f"/pick/{name}"]
         targets += [
             f"/records/{name}?sort={direction}{column}"
-            for column in listing.SORTED.get(name, ())
+            for column in list_urls.SORTED.get(name, ())
             for direction in ("", "-")
         ]
         if kind.searched:
@@ -228,7 +228,7 @@ def _api_lists(records: dict[str, UUID]) -> list[str]:
     targets += ["/webhooks", "/contacts/duplicates", "/contacts/merges", "/contacts?deleted=true"]
     for name, kind in RECORD_TYPES.items():
         targets += [f"/{name}", f"/{name}/{records[name]}", f"/{name}/{records[name]}/timeline", f"/{name}?sort=id"]
-        targets += [f"/{name}?sort={way}{column}" for column in listing.SORTED.get(name, ()) for way in ("", "-")]
+        targets += [f"/{name}?sort={way}{column}" for column in list_urls.SORTED.get(name, ()) for way in ("", "-")]
         targets += [f"/{name}?{field.name}={records[field.refers]}" for field in kind.fields if field.refers in _LINKS]
     return [f"/api/v1{target}" for target in targets]
 

@@ -7,9 +7,9 @@ from uuid import UUID
 import pytest
 
 from threefold_crm.model import list_query
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
-from threefold_crm.pages import listing, record_forms
+from threefold_crm.pages import list_urls, record_forms
 
 
 @pytest.mark.parametrize("kind", RECORD_TYPES.values(), ids=lambda kind: kind.name)
@@ -57,17 +57,17 @@ def test_a_filter_form_becomes_a_list_query() -> None:
         ("q", ""), ("status.in", "new"), ("status.in", "open"), ("assignee_id", "none"), ("team_id", ""),
         ("ff", "subject"), ("fo", "contains"), ("fv", " red "), ("view", "x"), ("after", "y"),
     ]  # fmt: skip
-    pairs = listing.pairs_of(given)
+    pairs = list_urls.pairs_of(given)
     assert pairs == [("status.in", "new,open"), ("assignee_id.empty", "true"), ("subject.contains", "red")]
     assert len(list_query.parse(kind, pairs).filters) == 3
-    assert listing.pairs_of(pairs) == pairs, "the conversion is not idempotent"
-    texts = [chip.text for chip in listing.chips(kind, "/l", pairs, {})]
+    assert list_urls.pairs_of(pairs) == pairs, "the conversion is not idempotent"
+    texts = [chip.text for chip in list_urls.chips(kind, "/l", pairs, {})]
     assert texts == ["Status is new or open", "Assignee is empty", "Subject contains red"]
-    assert "status" not in listing.chips(kind, "/l", pairs, {})[0].without
+    assert "status" not in list_urls.chips(kind, "/l", pairs, {})[0].without
 
 
 def test_every_sort_column_is_sortable() -> None:
-    for name, columns in listing.SORTED.items():
+    for name, columns in list_urls.SORTED.items():
         for column in columns:
             assert list_query.unsortable(RECORD_TYPES[name], column) == ""
 
@@ -75,6 +75,6 @@ def test_every_sort_column_is_sortable() -> None:
 def test_every_preset_is_a_valid_query() -> None:
     me = UUID(int=1)
     for kind in RECORD_TYPES.values():
-        for _, pairs in listing.presets(kind, me):
+        for _, pairs in list_urls.presets(kind, me):
             assert list_query.parse(kind, pairs).filters
-    assert [name for name, _ in listing.presets(RECORD_TYPES["tasks"], None)] == ["To do"]
+    assert [name for name, _ in list_urls.presets(RECORD_TYPES["tasks"], None)] == ["To do"]

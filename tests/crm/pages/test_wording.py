@@ -14,7 +14,7 @@ from jinja2 import nodes
 import threefold_crm
 from tests.support.crm.database import crm, customer
 from tests.support.crm.statements import World, world
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.pages.navigation import menu_of
 from threefold_crm.pages.rendering import ENVIRONMENT

@@ -24,19 +24,19 @@ from tests.support.crm.statements import Answer, World, world
 from tests.support.postgres.cluster import Cluster, cluster
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import imports
 from threefold_crm.exchange.import_choices import ImportChoices
-from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.crm_errors import Conflict, Forbidden
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.damage import estimates, model, situation
+from threefold_crm.readiness.damage import estimate_inputs, estimates, formulas
 from threefold_crm.readiness.outreach import audience
-from threefold_crm.records import merge
+from threefold_crm.records import merging
 from threefold_crm.sample.company import load_company
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -78,7 +78,7 @@ class Desk:
         async with self.database.write(SYSTEM) as tx:
             await damage_example.resolve(tx, self.ids["incident"])
 
-    async def damage(self, now: datetime | None = None) -> model.DamageEstimate:
+    async def damage(self, now: datetime | None = None) -> formulas.DamageEstimate:
         async with self.database.read() as connection:
             estimate = (await estimates.for_incident(connection, self.ids["incident"], now)).estimate
         assert estimate is not None
@@ -218,12 +218,12 @@ async def test_merges_and_erasures_reach_a_fixed_estimate(desk: Desk, tmp_path: 
     await desk.resolve()
     before, accounts = await desk.table("customer"), RECORD_TYPES["accounts"]
     async with desk.database.write(SYSTEM) as tx:
-        merged = await merge.merge(tx, accounts, desk.ids["Acme"], desk.ids["Bolt"])
+        merged = await merging.merge(tx, accounts, desk.ids["Acme"], desk.ids["Bolt"])
     after = await desk.table("customer")
     assert after["Acme", "EUR"] == [200_00, 50_00, 1250_50, 1500_50, 800_00]
     assert ("Bolt", "EUR") not in after
     async with desk.database.write(SYSTEM) as tx:
-        await merge.undo(tx, merged)
+        await merging.undo(tx, merged)
     assert await desk.table("customer") == before
     async with desk.database.read() as connection:
         exported = json.dumps(asdict(await estimates.section(connection, desk.ids["incident"])))
@@ -237,7 +237,7 @@ async def test_merges_and_erasures_reach_a_fixed_estimate(desk: Desk, tmp_path: 
 
 
 async def test_customers_beyond_the_limit_are_one_row(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(situation, "MAX_NAMED", 1)
+    monkeypatch.setattr(estimate_inputs, "MAX_NAMED", 1)
     table = await desk.table("customer")
     assert table["All other customers", "EUR"] == [40_00, 0, 0, 40_00, 160_00]
     assert sum(row[3] for (_, currency), row in table.items() if currency == "EUR") == (await desk.damage()).loss["EUR"]
@@ -322,7 +322,7 @@ async def test_each_form_of_a_fixed_estimate_counts_the_deals_without_a_date(des
     assert note in await desk.text(f"{desk.tab}/export.csv?by=item")
     earlier = asdict(await desk.damage())
     del earlier["undated_deals"]
-    assert model.DamageEstimate.from_record(earlier).undated_note == ""
+    assert formulas.DamageEstimate.from_record(earlier).undated_note == ""
 
 
 async def test_seats_count_when_they_were_unlocked_for_the_incident(desk: Desk) -> None:
@@ -346,5 +346,5 @@ async def test_the_sample_company_gives_sensible_figures(empty: Desk) -> None:
     assert day is not None
     assert 0 < brief.sums("lost_orders", "staff")["EUR"] < 5_00
     assert 1_000_00 < day.loss["EUR"] < 10_000_00
-    assert all(day.sums(item)["EUR"] for item in ("lost_orders", model.DELAYED, "credits", "staff"))
+    assert all(day.sums(item)["EUR"] for item in ("lost_orders", formulas.DELAYED, "credits", "staff"))
     assert min(len(day.customers), len(day.products)) > 5

@@ -10,14 +10,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.pages.readiness import damage_typed
-from threefold_crm.readiness.damage import amounts, model
+from threefold_crm.readiness.damage import amounts, formulas
 from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, AssumedValue, Assumption, Unit
-from threefold_crm.readiness.damage.model import Basis, Cost, DamageEstimate, Pool
+from threefold_crm.readiness.damage.formulas import Basis, Cost, DamageEstimate, Pool
 
 CURRENCIES = st.sampled_from(("EUR", "USD", "CAD"))
-KEYS = st.sampled_from((*"abcdefg", model.NONE, model.REST))
+KEYS = st.sampled_from((*"abcdefg", formulas.NONE, formulas.REST))
 CENTS = st.integers(0, 10**13)
 WEIGHTS = st.dictionaries(KEYS, CENTS)
 POOLS = st.builds(Pool, st.integers(1, 1000), CENTS, WEIGHTS, WEIGHTS)
@@ -48,8 +48,8 @@ def test_each_part_is_within_a_cent_of_its_share(cents: int, weights: dict[str, 
 def test_customers_and_products_add_up_in_each_currency(
     basis: Basis, values: dict[str, AssumedValue], limit: int
 ) -> None:
-    estimate = model.estimate(basis, values)
-    for shares in (model.largest(estimate.customers, limit), model.largest(estimate.products, limit)):
+    estimate = formulas.estimate(basis, values)
+    for shares in (formulas.largest(estimate.customers, limit), formulas.largest(estimate.products, limit)):
         for currency, loss in estimate.loss.items():
             own = [share for share in shares if share.currency == currency]
             assert len(own) <= limit + 2
@@ -60,27 +60,27 @@ def test_customers_and_products_add_up_in_each_currency(
 @given(BASES, VALUES, SECONDS)
 def test_a_longer_outage_never_costs_less(basis: Basis, values: dict[str, AssumedValue], more: int) -> None:
     times = {name: getattr(basis, name) + more for name in ("outage_seconds", "response_seconds", "selling_seconds")}
-    longer = model.estimate(replace(basis, **times), values).loss
-    assert all(longer[currency] >= cents for currency, cents in model.estimate(basis, values).loss.items())
+    longer = formulas.estimate(replace(basis, **times), values).loss
+    assert all(longer[currency] >= cents for currency, cents in formulas.estimate(basis, values).loss.items())
 
 
 @given(BASES, VALUES, POOLS)
 def test_one_currency_does_not_change_another(basis: Basis, values: dict[str, AssumedValue], pounds: Pool) -> None:
-    wider = model.estimate(replace(basis, priced={**basis.priced, "GBP": pounds}), values).loss
-    assert all(wider.get(currency, 0) == cents for currency, cents in model.estimate(basis, values).loss.items())
+    wider = formulas.estimate(replace(basis, priced={**basis.priced, "GBP": pounds}), values).loss
+    assert all(wider.get(currency, 0) == cents for currency, cents in formulas.estimate(basis, values).loss.items())
 
 
 @given(BASES, VALUES)
 def test_delayed_orders_are_no_loss(basis: Basis, values: dict[str, AssumedValue]) -> None:
     values |= {"lost_share": AssumedValue(0)}
-    loss = model.estimate(basis, values).loss
-    without = model.estimate(replace(basis, selling_seconds=0), values).loss
+    loss = formulas.estimate(basis, values).loss
+    without = formulas.estimate(replace(basis, selling_seconds=0), values).loss
     assert loss == without
 
 
 @given(BASES, VALUES)
 def test_a_stored_estimate_is_read_back(basis: Basis, values: dict[str, AssumedValue]) -> None:
-    estimate = model.estimate(basis, values)
+    estimate = formulas.estimate(basis, values)
     assert DamageEstimate.from_record(json.loads(json.dumps(asdict(estimate)))) == estimate
 
 

@@ -25,18 +25,17 @@ from tests.support.waiting import outlast
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.ui.printing.document import Document
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
-from threefold_crm.pages.readiness import incident_changes, incident_review
-from threefold_crm.pages.readiness import incidents as incident_pages
+from threefold_crm.pages.readiness import incident_changes, incident_pages, incident_review
 from threefold_crm.pages.rendering import ENVIRONMENT
-from threefold_crm.readiness.export import Estimates, export
-from threefold_crm.readiness.incidents import timeline
-from threefold_crm.readiness.outreach import messages, waves
+from threefold_crm.readiness.incidents import filed_timeline
+from threefold_crm.readiness.outreach import outreach_messages, waves
 from threefold_crm.readiness.outreach.audience import IncidentScope
 from threefold_crm.readiness.outreach.texts import Text
-from threefold_crm.sql.database import Database
+from threefold_crm.readiness.readiness_export import Estimates, export
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -67,7 +66,7 @@ def ago(minutes: float) -> datetime:
 
 async def file(env: Crm, *entries: dict[str, Any]) -> int:
     async with env.database.write(SYSTEM) as tx:
-        return await timeline.file_entries(tx, entries)
+        return await filed_timeline.file_entries(tx, entries)
 
 
 async def post(pages: World, path: str, **fields: object) -> Any:
@@ -333,10 +332,10 @@ async def test_the_pages_and_the_export_work_on_a_standby() -> None:
             migrate(connection)
         await write_plan(database)
         async with database.write(SYSTEM) as tx:
-            await timeline.file_entries(tx, site_failure(incident, ago(10)))
+            await filed_timeline.file_entries(tx, site_failure(incident, ago(10)))
             await tx.connection.execute("UPDATE crm.mail_server SET configured = true")
-            await messages.start(
-                tx, incident, messages.OutreachDraft((Text("en", "Notice", "Sorry"),)), IncidentScope(), 1
+            await outreach_messages.start(
+                tx, incident, outreach_messages.OutreachDraft((Text("en", "Notice", "Sorry"),)), IncidentScope(), 1
             )
         office = Crm(servers.primary, database)
         await office.create("queries", contact_id=(await office.contact())["id"], subject="Open")

@@ -17,8 +17,8 @@ from tests.support.crm.services import NO_EDGE
 from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.serving_site import ProtectionState, ServingSite
-from threefold_crm.readiness.plan import versions
-from threefold_crm.readiness.plan.export import export_plan
+from threefold_crm.readiness.plan import plan_versions
+from threefold_crm.readiness.plan.plan_reading import export_plan
 from threefold_crm.sample.company import load_company
 
 PASSED = DrillVerdict(datetime(2026, 1, 1, tzinfo=UTC))
@@ -71,7 +71,7 @@ async def test_they_are_shown_and_printed_but_never_stored(monkeypatch: pytest.M
             assert "no findings" not in printed
 
         async with env.database.write(SYSTEM) as tx:
-            await versions.approve(tx)
+            await plan_versions.approve(tx)
             assert "Not protected" not in json.dumps(await export_plan(tx.connection))
         state[0] = FINE
         assert "Not protected" not in pdf_words((await ada.ask("GET", "/plan/print?version=2")).body)

@@ -30,20 +30,20 @@ from tests.support.sites.incident_samples import site_failure
 from tests.support.waiting import HANG_S, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
-from threefold_crm.edge.background import running_tasks
+from threefold_crm.edge.serving_tasks import running_tasks
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in import filing, parser
-from threefold_crm.mail_out import outreach_mail, refusals
-from threefold_crm.model.errors import Conflict
+from threefold_crm.mail_out import attempts, outreach_mail
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.incidents import review, timeline
+from threefold_crm.readiness.incidents import filed_timeline, resolution
 from threefold_crm.readiness.outreach import audience, results
 from threefold_crm.readiness.outreach import audience as scopes
 from threefold_crm.readiness.plan import starter
-from threefold_crm.records import merge
-from threefold_crm.sql.database import Database
+from threefold_crm.records import merging
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
@@ -200,10 +200,10 @@ async def test_waves_go_by_priority_in_the_customers_language(desk: Desk, inbox,
     assert second["Subject"] == "Hinweis"
     assert (first["Auto-Submitted"], first["List-Unsubscribe-Post"]) == ("auto-generated", "List-Unsubscribe=One-Click")
     assert {name: row["reason"] for name, row in (await desk.recipients()).items() if row["state"] == "left_out"} == {
-        "Twin": refusals.SAME_ADDRESS,
-        "Out": refusals.OPTED_OUT,
-        "Shared": refusals.OPTED_OUT,
-        "Caller": refusals.NO_ADDRESS,
+        "Twin": attempts.SAME_ADDRESS,
+        "Out": attempts.OPTED_OUT,
+        "Shared": attempts.OPTED_OUT,
+        "Caller": attempts.NO_ADDRESS,
     }
     entries = [each for each in await desk.timeline() if re.search(r"wave \d", each)]
     assert [each[11:23] for each in entries] == [f"wave {n} {what}" for n in "123" for what in ("start", "ended")]
@@ -224,7 +224,7 @@ async def test_changes_after_queueing_are_checked_when_sending(desk: Desk, inbox
         await desk.crm.delete("contacts", deleted["id"])
     await desk.crm.update("contacts", people["Moved"], email="Target@example.com")
     async with desk.crm.database.write(SYSTEM) as tx:
-        await merge.merge(tx, RECORD_TYPES["contacts"], people["Kept"]["id"], people["Dropped"]["id"])
+        await merging.merge(tx, RECORD_TYPES["contacts"], people["Kept"]["id"], people["Dropped"]["id"])
         await erasure.erase(tx, people["Erased"]["id"], "", ErasureLedger(tmp_path / "ledger"))
     async with sending():
         await desk.reaches("done")
@@ -245,7 +245,7 @@ async def test_a_merge_after_sending_and_an_opt_out_during_the_transfer(desk: De
     async with sending():
         await desk.reaches("held")
         async with desk.crm.database.write(SYSTEM) as tx:
-            await merge.merge(tx, RECORD_TYPES["contacts"], late["id"], early["id"])
+            await merging.merge(tx, RECORD_TYPES["contacts"], late["id"], early["id"])
         inbox.at_recipient = lambda _: (arrived.set(), go_on.wait(HANG_S), None)[2]
         await desk.post("/messages/1/release")
         assert await asyncio.to_thread(arrived.wait, 30)
@@ -267,11 +267,11 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
         await desk.start(subject="Too early")
     async with desk.crm.database.write(SYSTEM) as tx:
         with pytest.raises(Conflict, match="still being sent"):
-            await review.resolve(tx, desk.incident)
-        await review.resolve(tx, desk.incident, anyway=True)
+            await resolution.resolve(tx, desk.incident)
+        await resolution.resolve(tx, desk.incident, anyway=True)
         await tx.connection.execute("UPDATE crm.incidents SET causes = 'A cable'")
         with pytest.raises(Conflict, match="still being sent"):
-            await review.complete_review(tx, desk.incident)
+            await resolution.complete_review(tx, desk.incident)
     async with sending():
         await desk.reaches("done")
         await desk.start(number=1)
@@ -288,7 +288,7 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
     assert sorted(told(inbox)[2:]) == ["ann", "bob"]
     async with desk.crm.database.read() as connection:
         figures, section = [await read(connection, desk.incident) for read in (results.figures, results.section)]
-        assert await review.closing_warnings(connection, desk.incident) == []
+        assert await resolution.closing_warnings(connection, desk.incident) == []
     assert (figures["sent"], figures["customers"], figures["sending"]) == (4, 2, False)
     assert figures["first_sent_at"] < figures["last_told_at"] < figures["last_sent_at"]
     assert "1. Notice: Power failure" in repr(section)
@@ -348,7 +348,7 @@ async def test_read_only_mode_pause_and_stop_hold_back_queued_mail(desk: Desk, i
         claimed = len(await desk.sql("SELECT FROM crm.outgoing_mail WHERE state IN ('sending', 'sent')"))
         await idle_rounds()
         assert len(await inbox.wait_for(claimed)) == claimed < 55
-        assert sum(row["reason"] == refusals.STOPPED for row in (await desk.recipients()).values()) == 55 - claimed
+        assert sum(row["reason"] == attempts.STOPPED for row in (await desk.recipients()).values()) == 55 - claimed
         await desk.post("/messages/1/extend")
         await desk.reaches("done")
     assert len(set(told(inbox))) == len(inbox.received) == 55
@@ -399,16 +399,16 @@ async def test_replies_bounces_opt_outs_and_erasure(desk: Desk, inbox, sending, 
     assert "Waiting 1 Sent 6 Answered 2 Failed or bounced 2 Left out 1" in text_of(await desk.get())
 
     await desk.start(subject="All clear")
-    assert (await desk.recipients())["Later"]["reason"] == refusals.REPLACED
+    assert (await desk.recipients())["Later"]["reason"] == attempts.REPLACED
     for mail in await desk.sql("SELECT id FROM crm.outgoing_mail WHERE to_name IN ('Later', 'Refused')"):
-        with pytest.raises(Conflict, match=refusals.REPLACED):
+        with pytest.raises(Conflict, match=attempts.REPLACED):
             await desk.pages.ask("POST", f"/mail/outgoing/{mail['id']}/again")
     await desk.fill_queue()
     async with desk.crm.database.write(SYSTEM) as tx:
         await erasure.erase(tx, people["Replier"]["id"], "", ErasureLedger(tmp_path / "ledger"))
     for table in await desk.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'crm'"):
         assert not await desk.sql(f"SELECT FROM crm.{table['tablename']} t WHERE t::text ILIKE %s", "%replier%"), table
-    assert (await desk.recipients())[erasure.NAME]["reason"] == refusals.ERASED
+    assert (await desk.recipients())[erasure.NAME]["reason"] == attempts.ERASED
 
 
 async def test_an_opt_out_survives_a_merge_and_its_undo(desk: Desk, inbox, sending) -> None:
@@ -418,7 +418,7 @@ async def test_an_opt_out_survives_a_merge_and_its_undo(desk: Desk, inbox, sendi
 
     async def merged(keep, drop):
         async with desk.crm.database.write(SYSTEM) as tx:
-            return await merge.merge(tx, RECORD_TYPES["contacts"], keep["id"], drop["id"])
+            return await merging.merge(tx, RECORD_TYPES["contacts"], keep["id"], drop["id"])
 
     await merged(kept[1], out)
     await desk.start()
@@ -429,7 +429,7 @@ async def test_an_opt_out_survives_a_merge_and_its_undo(desk: Desk, inbox, sendi
         token = re.search(r"/unsubscribe/(\w+)", body_of(inbox.received[told(inbox).index("ann")].message))[1]
         assert await outreach_mail.opt_out_by_link(desk.crm.database, lambda: True, token)
         async with desk.crm.database.write(SYSTEM) as tx:
-            await merge.undo(tx, merge_id)
+            await merging.undo(tx, merge_id)
         await desk.start(subject="All clear")
         await desk.reaches("done", 2)
     assert told(inbox)[2:] == []
@@ -453,7 +453,7 @@ async def test_the_automatic_title_of_an_incident_reaches_no_customer(desk: Desk
     await desk.person("Ann")
     desk = replace(desk, incident=uuid4())
     async with desk.crm.database.write(SYSTEM) as tx:
-        await timeline.file_entries(tx, site_failure(desk.incident, datetime(2020, 1, 1, tzinfo=UTC)))
+        await filed_timeline.file_entries(tx, site_failure(desk.incident, datetime(2020, 1, 1, tzinfo=UTC)))
     assert "{incident}" not in repr(starter.scripts_of("site-lost"))
     assert "was written for your staff" in text_of(await desk.post("/messages", **TEXT))
     await desk.sql("UPDATE crm.incidents SET title = 'Fire'")

@@ -19,11 +19,11 @@ from tests.support.ports import free_port
 from tests.support.postgres.pair import pair
 from tests.support.waiting import delay, delay_thread, until
 from threefold.kernel.clock import SystemClock
-from threefold_crm.edge.background import running_tasks
-from threefold_crm.mail_out import refusals
+from threefold_crm.edge.serving_tasks import running_tasks
+from threefold_crm.mail_out import attempts
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.outreach import audience, messages, waves
-from threefold_crm.sql.database import Database
+from threefold_crm.readiness.outreach import audience, outreach_messages, waves
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 
 pytestmark = pytest.mark.slow
@@ -37,7 +37,7 @@ ANSWERS_WITH_STATISTICS = f"""
     WITH r (mail_id, message_id) AS (SELECT gen_random_uuid(), NULL::uuid FROM generate_series(1, 30000)) {SENT}
     ANALYZE crm.outgoing_mail"""
 SENT_WITHOUT_STATISTICS = f"""
-    UPDATE crm.outreach_recipients SET left_out = '{refusals.SAME_ADDRESS}' WHERE contact_id::text > 'f';
+    UPDATE crm.outreach_recipients SET left_out = '{attempts.SAME_ADDRESS}' WHERE contact_id::text > 'f';
     WITH r AS (UPDATE crm.outreach_recipients SET mail_id = gen_random_uuid() WHERE contact_id::text < '1' RETURNING *)
     {SENT}"""
 
@@ -132,6 +132,6 @@ async def test_100000_contacts_need_little_memory() -> None:
         await desk.sql(SENT_WITHOUT_STATISTICS)
         await desk.get("/messages/1?state=failed")
         async with env.database.write(SYSTEM) as tx:
-            (message,) = await messages.of_incident(tx.connection, desk.incident)
+            (message,) = await outreach_messages.of_incident(tx.connection, desk.incident)
             await audience.replace_lost_recipients(tx, message["id"])
     assert peak < 5 * 2**20

@@ -18,16 +18,16 @@ from tests.support.crm.plan_world import Office, open_office, pdf_words, words
 from tests.support.waiting import pass_midnight, until
 from threefold.kernel.clock import SystemClock
 from threefold.ui.printing.document import Document
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.serving_site import ProtectionState
-from threefold_crm.readiness.incidents.opening import planned_steps
+from threefold_crm.readiness.incidents.incidents import planned_steps
 from threefold_crm.readiness.plan import reminders
-from threefold_crm.readiness.plan.export import export_plan
-from threefold_crm.readiness.plan.parts import MAX_ENTRIES, PARTS, SCENARIOS
-from threefold_crm.readiness.plan.scripts import approved_scripts
+from threefold_crm.readiness.plan.approved_scripts import approved_scripts
+from threefold_crm.readiness.plan.part_types import MAX_ENTRIES, PARTS, SCENARIOS
+from threefold_crm.readiness.plan.plan_reading import export_plan
 from threefold_crm.sample.company import load_company
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
@@ -217,7 +217,7 @@ async def test_approval_makes_a_version_and_later_changes_show(office: Office) -
     assert state() == (2, "Ada Admin", False)
     assert "Ada Admin approved version 2 of the plan" in office.words("/plan/history")
     async with Database(office.server.cluster.dsn(), SystemClock()) as database, database.read() as connection:
-        assert (await verification.verify(connection)).broken == []
+        assert (await hash_chains.verify(connection)).broken == []
 
 
 async def test_findings_name_what_is_missing_and_what_ends(office: Office) -> None:

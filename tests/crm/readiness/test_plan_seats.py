@@ -12,8 +12,8 @@ import pytest_asyncio
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.crm.plan_world import PASSWORD, Office, enrolled, open_office, words
 from threefold.kernel.clock import SystemClock
-from threefold_crm.datalog import verification
-from threefold_crm.sql.database import Database
+from threefold_crm.datalog import hash_chains
+from threefold_crm.sql.crm_database import Database
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
 
@@ -133,4 +133,4 @@ async def test_seats_follow_their_agreement(office: Office) -> None:
     office.do(f"{path}/restore")
     assert [seat["incident_id"] for seat in office.plan()["seats"]] == [None]
     async with Database(office.server.cluster.dsn(), SystemClock()) as database, database.read() as connection:
-        assert (await verification.verify(connection)).broken == []
+        assert (await hash_chains.verify(connection)).broken == []

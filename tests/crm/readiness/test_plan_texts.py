@@ -6,11 +6,19 @@ import random
 
 import pytest
 
-from threefold_crm.model.errors import InvalidValue
+from threefold_crm.model.crm_errors import InvalidValue
+from threefold_crm.model.field_validation import Writing
 from threefold_crm.model.phone_numbers import dialled
-from threefold_crm.model.validation import Writing
 from threefold_crm.readiness.plan import placeholders, starter
-from threefold_crm.readiness.plan.parts import MAX_SECONDS, SCENARIOS, SCRIPTS, STEPS, read_form, read_seconds, span
+from threefold_crm.readiness.plan.part_types import (
+    MAX_SECONDS,
+    SCENARIOS,
+    SCRIPTS,
+    STEPS,
+    read_form,
+    read_seconds,
+    span,
+)
 
 
 def test_values_stay_text() -> None:

@@ -12,14 +12,14 @@ from tests.support.crm.outreach import Desk, loops, outreach_desk, text_of
 from tests.support.crm.smtp_server import smtp_server
 from tests.support.crm.statements import recorded, world
 from threefold.kernel.clock import SystemClock
-from threefold_crm.edge.background import running_tasks
+from threefold_crm.edge.serving_tasks import running_tasks
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.incidents import opening, review, timeline
+from threefold_crm.readiness.incidents import filed_timeline, incidents, resolution
 from threefold_crm.readiness.outreach import portal
-from threefold_crm.records import merge
+from threefold_crm.records import merging
 from threefold_crm.request_context import Row
 
 pytestmark = pytest.mark.slow
@@ -53,8 +53,8 @@ async def test_only_told_customers_see_their_own_e_mail_while_the_incident_is_op
     for person in (*told, opted_out):
         await desk.crm.create("queries", contact_id=person["id"], subject="Open")
     async with desk.crm.database.write(SYSTEM) as tx:
-        await opening.change(tx, desk.incident, {"summary": "Internal summary"})
-        await timeline.add_entry(tx, desk.incident, "note", "Internal note")
+        await incidents.change(tx, desk.incident, {"summary": "Internal summary"})
+        await filed_timeline.add_entry(tx, desk.incident, "note", "Internal note")
     await desk.post("/scope", open_issues="true")
     await desk.start(subject="A <b>disruption</b>", body="Dear {first_name}, wait.")
     await desk.fill_queue()
@@ -71,16 +71,16 @@ async def test_only_told_customers_see_their_own_e_mail_while_the_incident_is_op
     await send(desk, 2, tmp_path)
     await desk.crm.update("contacts", leaving, do_not_contact=True)
     async with desk.crm.database.write(SYSTEM) as tx:
-        await merge.merge(tx, RECORD_TYPES["contacts"], outside["id"], dropped["id"])
+        await merging.merge(tx, RECORD_TYPES["contacts"], outside["id"], dropped["id"])
         await erasure.erase(tx, erased["id"], "", ErasureLedger(tmp_path / "ledger"))
     found = [await notices(desk, person) for person in (ann, outside, leaving, erased)]
     assert found == [["Dear Ann, soon."], ["Dear Dropped, soon."], [], []]
 
     async with desk.crm.database.write(SYSTEM) as tx:
-        await review.resolve(tx, desk.incident)
+        await resolution.resolve(tx, desk.incident)
     assert "Dear Ann" not in await page(desk, ann)
     async with desk.crm.database.write(SYSTEM) as tx:
-        await review.reopen(tx, desk.incident)
+        await resolution.reopen(tx, desk.incident)
     assert "Dear Ann, soon." in await page(desk, ann)
 
     await desk.sql(_MANY_RECIPIENTS)

@@ -20,9 +20,9 @@ import pytest_asyncio
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.waiting import delay
 from threefold.kernel.errors import BadInput, NotFound
-from threefold_crm.datalog import timeline, verification
+from threefold_crm.datalog import hash_chains, record_history
 from threefold_crm.model import list_query
-from threefold_crm.model.errors import Stale
+from threefold_crm.model.crm_errors import Stale
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
@@ -94,10 +94,10 @@ async def test_concurrent_changes_are_neither_lost_nor_duplicated(env: Crm, seed
         assert acknowledged[id_][row["version"]] == row
         async with env.database.read() as connection:
             for version in (2, row["version"] // 2 + 1, row["version"]):
-                state = await timeline.state(connection, ACCOUNTS, id_, version)
+                state = await record_history.state(connection, ACCOUNTS, id_, version)
                 assert state["city"] == acknowledged[id_][version]["city"]
     async with env.database.read() as connection:
-        report = await verification.verify(connection)
+        report = await hash_chains.verify(connection)
     assert report.sound, report.broken
 
 

@@ -15,7 +15,7 @@ from tests.support.crm.statements import world as open_pages
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold_crm.model.permissions import Actor, UserRole
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

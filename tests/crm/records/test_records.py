@@ -15,7 +15,7 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm, crm
 from threefold.kernel.errors import BadInput, NotFound
 from threefold_crm.model import list_query
-from threefold_crm.model.errors import Conflict, Invalid, Stale
+from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.list_query import Filter, ListQuery, PagePosition
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES

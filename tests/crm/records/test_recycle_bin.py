@@ -13,12 +13,12 @@ from tests.support.waiting import HANG_S, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold_crm.datalog.change_hub import EVERYTHING, ChangeHub
-from threefold_crm.model.errors import Conflict, Stale
+from threefold_crm.model.crm_errors import Conflict, Stale
 from threefold_crm.model.list_query import Filter, ListQuery
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

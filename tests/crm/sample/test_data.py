@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.crm.database import crm
 from threefold.kernel.errors import Refused
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.sample.company import SMALL, load_company
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
@@ -40,4 +40,4 @@ async def test_sample_data_is_recent_and_needs_an_empty_crm() -> None:
             assert answered is None or created < answered < due
 
         async with env.database.read() as connection:
-            assert (await verification.verify(connection)).sound
+            assert (await hash_chains.verify(connection)).sound

@@ -18,12 +18,13 @@ import pytest_asyncio
 from tests.support.crm.database import Crm, crm
 from threefold.kernel.errors import NotFound
 from threefold_crm.api import models
-from threefold_crm.api.bulk import all_or_nothing
+from threefold_crm.api.bulk_operations import all_or_nothing
 from threefold_crm.clocks import case_clocks
-from threefold_crm.model.errors import Conflict, Stale
+from threefold_crm.model.crm_errors import Conflict, Stale
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import batches, merge
+from threefold_crm.records import batches
+from threefold_crm.records import merging as merge
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Tx
 from threefold_crm.sql import locks, repository

@@ -15,7 +15,7 @@ from threefold_crm.cases import cases
 from threefold_crm.exchange import webhook_delivery, webhooks
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import attachments, merge
+from threefold_crm.records import attachments, merging
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -65,7 +65,7 @@ async def test_frequent_queries_use_an_index(env: Crm) -> None:
         await cases.list_queue(connection, EMPLOYEE)
         await cases.list_queue(connection, EMPLOYEE, mine=True)
         await cases.list_queue(connection, EMPLOYEE, team=uuid4())
-        await merge.duplicates(connection, RECORD_TYPES["contacts"])
+        await merging.duplicates(connection, RECORD_TYPES["contacts"])
     async with env.database.write(SYSTEM) as tx:
         tx.connection = connection = _Explained(tx.connection, plans)
         await cases.escalate_due(tx)

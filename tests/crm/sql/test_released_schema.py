@@ -14,10 +14,10 @@ from tests.support.crm.statements import world
 from tests.support.postgres.cluster import cluster
 from tests.support.undo.site import records_site
 from threefold.kernel.clock import SystemClock
-from threefold_crm.datalog import verification
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.datalog import hash_chains
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.records import attachments
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import Migration, crm_set, migrate
 
 # The last migration of the CRM and of the edge, and the digest of all files.
@@ -136,7 +136,7 @@ async def test_mail_imports_and_outreach_survive_and_issues_are_numbered(major: 
             await answer(desk, {"id": QUERY})
             await desk.restore("requests", OLDEST)
             async with database.read() as connection:
-                assert (await verification.verify(connection)).broken == []
+                assert (await hash_chains.verify(connection)).broken == []
 
 
 @pytest.mark.parametrize("major", MAJORS)
@@ -158,7 +158,7 @@ async def test_an_opt_out_stays_no_contact_at_all_also_when_its_import_is_undone
             }.items():
                 assert text in (await pages.ask("GET", path)).body.decode(), path
             async with database.read() as connection:
-                assert (await verification.verify(connection)).broken == []
+                assert (await hash_chains.verify(connection)).broken == []
         assert await pg.sql("SELECT role, do_not_contact, no_advertising, no_calls FROM crm.contacts") == [
             ("", True, False, False)
         ]
@@ -183,7 +183,7 @@ async def test_records_return_from_a_time_before_the_migration() -> None:
         assert (kept, returned[1]) == ([(1, "Printer"), (2, "Newest")], "Oldest")
         assert await here.sql("SELECT phone, other_phones FROM crm.contacts") == [("+49 30 1234567", ["123"])]
         async with Database(dsn, SystemClock(), size=2) as database, database.read() as connection:
-            assert (await verification.verify(connection)).broken == []
+            assert (await hash_chains.verify(connection)).broken == []
 
 
 @pytest.mark.parametrize("major", MAJORS)
@@ -200,5 +200,5 @@ async def test_records_files_and_history_survive_and_old_answers_are_not_sent(ma
                 assert (await attachments.get(tx.connection, EMPLOYEE, FILE))[1] == b"abc"
                 await attachments.delete(tx, FILE)
             async with database.read() as connection:
-                assert (await verification.verify(connection)).sound
+                assert (await hash_chains.verify(connection)).sound
         assert await pg.sql("SELECT to_address FROM crm.outgoing_mail") == [("carla@example.com",)]

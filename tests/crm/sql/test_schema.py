@@ -17,13 +17,13 @@ import pytest_asyncio
 from tests.support.crm.database import Crm, crm, customer
 from tests.support.postgres.cluster import BOTH, cluster
 from threefold.kernel.errors import Refused
-from threefold_crm.datalog import feed, timeline
+from threefold_crm.datalog import changes_feed, record_history
+from threefold_crm.model.field_validation import nullable
 from threefold_crm.model.list_query import Filter, ListQuery
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES, FieldType
-from threefold_crm.model.validation import nullable
-from threefold_crm.records import search
 from threefold_crm.records import service as records
+from threefold_crm.records import text_search
 from threefold_crm.sql import repository
 from threefold_crm.sql.matching import SqlCondition
 from threefold_crm.sql.migrate import Migration, crm_set, migrate
@@ -223,14 +223,14 @@ class _Explained:
 async def test_search_feed_and_timeline_use_indexes(env: Crm) -> None:
     async with env.database.read() as connection:
         explained: Any = _Explained(connection)
-        await search.search(explained, SYSTEM, "n123 x")
-        _, cursor = await feed.changes(explained, SYSTEM, None)
-        await feed.changes(explained, SYSTEM, cursor)
-        await feed.latest_cursor(explained)
+        await text_search.search(explained, SYSTEM, "n123 x")
+        _, cursor = await changes_feed.changes(explained, SYSTEM, None)
+        await changes_feed.changes(explained, SYSTEM, cursor)
+        await changes_feed.latest_cursor(explained)
         found = await connection.execute("SELECT id FROM crm.tags LIMIT 1")
         tag = (await found.fetchall())[0]["id"]
-        await timeline.timeline(explained, SYSTEM, RECORD_TYPES["tags"], tag)
-        await timeline.as_of(explained, SYSTEM, RECORD_TYPES["tags"], tag, datetime.now(UTC))
+        await record_history.timeline(explained, SYSTEM, RECORD_TYPES["tags"], tag)
+        await record_history.as_of(explained, SYSTEM, RECORD_TYPES["tags"], tag, datetime.now(UTC))
     assert len(explained.plans) >= 6
     for plan in explained.plans:
         assert not re.search("Seq Scan on (contacts|accounts|queries|requests|tasks|deals|products|log)", plan), plan

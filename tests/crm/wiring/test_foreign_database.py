@@ -7,7 +7,7 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from threefold.kernel.errors import Refused
 from threefold.settings.sections.sections import CrmSettings
-from threefold_crm.wiring.server import prepare
+from threefold_crm.wiring.crm_wiring import prepare
 
 
 async def test_another_applications_database_needs_consent_once() -> None:

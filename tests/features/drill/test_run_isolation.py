@@ -24,7 +24,7 @@ from threefold.features.drill.sandbox import Sandbox
 from threefold.features.plan.plan_copies import ServerPosition
 from threefold.features.plan.stored_plan import ExportReading, StoredPlan
 from threefold.settings.sections.sections import load_crm
-from threefold_crm.wiring import server as crm
+from threefold_crm.wiring import crm_wiring as crm
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres15]
 TCP = ("subscription", "foreign server", "dblink", "job", "program", "smtp", "webhook")

@@ -21,7 +21,7 @@ from tests.support.sites.protect_process import MASTER, PASSPHRASE, Site, site, 
 from threefold.features.plan.stored_plan import read_plan
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
-from threefold_crm.readiness.incidents import opening
+from threefold_crm.readiness.incidents import incidents
 
 pytestmark = pytest.mark.slow
 
@@ -119,7 +119,7 @@ async def test_entries_and_requests_arrive_once_with_two_processes_and_kill_9() 
             other.process.kill()
             other = await serve(here)
             async with writing(here.primary) as tx:
-                await opening.request_calls(tx, UUID(incident), "main")
+                await incidents.request_calls(tx, UUID(incident), "main")
             await third.status(lambda status: len(texts(status, "calls")) == 2)
             await here.done("calls", "switch", "--reason", "from a terminal")
             await other.status(lambda status: "from a terminal" in "".join(texts(status, "calls")))

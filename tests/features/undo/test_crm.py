@@ -17,17 +17,17 @@ from threefold.features.undo.records_results import Author
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold_crm.cases import cases
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.records import attachments, merge
+from threefold_crm.records import attachments, merging
 from threefold_crm.records import service as records
-from threefold_crm.records.search import search
-from threefold_crm.sql.database import Database
+from threefold_crm.records.text_search import search
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
-from threefold_crm.wiring.server import crm_set, edge_migrations
+from threefold_crm.wiring.crm_wiring import crm_set, edge_migrations
 from threefold_crm.wiring.stored_erasures import StoredErasures
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
@@ -51,7 +51,7 @@ async def crm(here):
     async with Database(here.site.primary.dsn(), SystemClock(), size=3) as database:
         yield Crm(here.site.primary, database)
         async with database.read() as connection:
-            assert (await verification.verify(connection)).broken == []
+            assert (await hash_chains.verify(connection)).broken == []
 
 
 @pytest.fixture
@@ -134,7 +134,7 @@ async def test_recycle_bin_and_merges_work_after_an_undo(here, crm, ledger):
     assert (counts(report), report.notes) == ({"crm.contacts": {"updated_back": 1}}, ())
     await crm.delete("contacts", one)
     await crm.restore("contacts", one)
-    await here.undo(await write(crm, merge.merge, CONTACTS, one, other), table="contacts", keys=(str(other),))
+    await here.undo(await write(crm, merging.merge, CONTACTS, one, other), table="contacts", keys=(str(other),))
     assert await here.sql("SELECT subject FROM crm.queries WHERE contact_id = %s", [other]) == [("Franklin",)]
     await write(crm, erasure.erase, one, "asked", ledger)
     assert (await crm.get("contacts", other))["full_name"] == "Franklin"

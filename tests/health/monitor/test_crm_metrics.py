@@ -7,8 +7,8 @@ import asyncio
 from tests.support.postgres.cluster import cluster
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
-from threefold_crm.edge.metrics import IN_PROGRESS, QUEUED, MeasuredApp
-from threefold_crm.sql.database import Database
+from threefold_crm.edge.crm_metrics import IN_PROGRESS, QUEUED, MeasuredApp
+from threefold_crm.sql.crm_database import Database
 
 
 async def test_requests_are_queued_until_a_connection_is_free() -> None:

@@ -24,7 +24,7 @@ USERS = {
     "threefold.features.undo.records_service": {"records.changes", "records.run", "records.serve"},
     "threefold.features.drill.drill_runner": {"drill.run"},
     "threefold.host.up.stack": {"demo.run"},
-    "threefold_crm.wiring.server": {"crm.run"},
+    "threefold_crm.wiring.crm_wiring": {"crm.run"},
 }
 
 

@@ -37,7 +37,7 @@ from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 PICTURES = ROOT / "build" / "pictures"
 AXE = Path(__file__).parent / "vendor" / "axe.min.js"

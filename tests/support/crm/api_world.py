@@ -29,12 +29,11 @@ from tests.support.waiting import Polls, TimedOut
 from threefold.kernel.clock import SystemClock
 from threefold_crm.api import router
 from threefold_crm.datalog.change_hub import ChangeHub
-from threefold_crm.edge import erasure as edge_erasure
-from threefold_crm.edge import invitations
-from threefold_crm.edge.app import AppDeps, create_app, edge_migrations
-from threefold_crm.edge.components import EdgeRateLimits
-from threefold_crm.edge.limits import BucketRate
-from threefold_crm.sql.database import Database
+from threefold_crm.edge import edge_erasure, invitations
+from threefold_crm.edge.crm_app import AppDeps, create_app, edge_migrations
+from threefold_crm.edge.edge_components import EdgeRateLimits
+from threefold_crm.edge.rate_limits import BucketRate
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 PASSWORD = "correct horse battery"

@@ -14,7 +14,7 @@ from uuid import UUID, uuid4
 import psycopg
 from psycopg import sql
 
-from threefold_crm.readiness.incidents import timeline
+from threefold_crm.readiness.incidents import filed_timeline
 from threefold_crm.request_context import Tx
 
 BEGAN = datetime(2025, 3, 10, 8, tzinfo=UTC)  # a Monday
@@ -57,7 +57,7 @@ def load(dsn: str) -> dict[str, UUID]:
 async def resolve(tx: Tx, incident: UUID) -> None:
     """Resolve the incident at 18:00."""
     entry = {"id": str(uuid4()), "incident": str(incident), "at": at(10).isoformat(), "kind": "resolved"}
-    assert await timeline.file_entries(tx, [entry | {"text": "Resolved.", "author": "Ada", "data": {}}]) == 1
+    assert await filed_timeline.file_entries(tx, [entry | {"text": "Resolved.", "author": "Ada", "data": {}}]) == 1
 
 
 def _deals(connection: psycopg.Connection[Any], ids: dict[str, UUID]) -> None:

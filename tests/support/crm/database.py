@@ -16,7 +16,7 @@ from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Row
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import migrate
 
 EMPLOYEE = Actor(UserRole.EMPLOYEE, user=UUID(int=1), device=UUID(int=2), name="Emma")

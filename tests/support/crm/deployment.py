@@ -35,11 +35,11 @@ from tests.support.sites.protect_process import Storage
 from tests.support.waiting import Polls, TimedOut, next_poll
 from threefold.kernel.clock import SystemClock
 from threefold_crm.edge import invitations
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.records import service as records
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 PASSWORD = "correct horse battery"

@@ -33,12 +33,12 @@ from tests.support.waiting import Polls, TimedOut, forever
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process import log_format
 from threefold_crm.edge import gate, invitations, passwords
-from threefold_crm.edge.app import AppDeps, Pages, create_app, edge_migrations
-from threefold_crm.edge.components import EdgeRateLimits
-from threefold_crm.edge.limits import BucketRate
-from threefold_crm.model.errors import Forbidden
+from threefold_crm.edge.crm_app import AppDeps, Pages, create_app, edge_migrations
+from threefold_crm.edge.edge_components import EdgeRateLimits
+from threefold_crm.edge.rate_limits import BucketRate
+from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.request_context import CurrentContext, RecordChange, Reply, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 PASSWORD = "correct horse battery"

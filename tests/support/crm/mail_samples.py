@@ -15,7 +15,7 @@ from PIL import Image
 from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_in.filing import Filed
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 OWN = "support@example.org"
 

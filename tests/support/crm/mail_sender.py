@@ -14,14 +14,14 @@ from tests.support.crm.database import EMPLOYEE, Crm
 from tests.support.crm.smtp_server import ADDRESS
 from threefold.kernel.clock import SystemClock
 from threefold_crm.cases import cases
-from threefold_crm.edge.background import running_tasks
+from threefold_crm.edge.serving_tasks import running_tasks
 from threefold_crm.mail_out.compose import Identity
-from threefold_crm.mail_out.journal import SentJournal
 from threefold_crm.mail_out.sender import MailSender, SenderTiming
+from threefold_crm.mail_out.sent_journal import SentJournal
 from threefold_crm.mail_out.smtp import SmtpServer
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Row
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 TIMING = SenderTiming(poll_s=0.05, heartbeat_s=0.2, takeover_s=3, reconnect_s=0)
 IDENTITY = Identity(ADDRESS, "Nordwind", "https://crm.example.org")

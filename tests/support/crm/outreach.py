@@ -26,15 +26,15 @@ from tests.support.crm.mail_sender import IDENTITY, TIMING
 from tests.support.crm.statements import Answer, World, world
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
-from threefold_crm.edge.background import BackgroundTask, running_tasks
-from threefold_crm.mail_out.journal import SentJournal
+from threefold_crm.edge.serving_tasks import BackgroundTask, running_tasks
 from threefold_crm.mail_out.sender import MailSender
+from threefold_crm.mail_out.sent_journal import SentJournal
 from threefold_crm.mail_out.smtp import SmtpServer
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
-from threefold_crm.readiness.incidents import opening
+from threefold_crm.readiness.incidents import incidents
 from threefold_crm.readiness.outreach import waves
 from threefold_crm.request_context import Row
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 TEXT = {"subject": "Notice: {incident}", "body": "Dear {first_name}, we have a disruption.", "per_minute": "6000"}
 _FORM = {"content-type": "application/x-www-form-urlencoded"}
@@ -129,7 +129,7 @@ async def outreach_desk(crm: Crm) -> AsyncIterator[Desk]:
     user = await crm.create("users", full_name="Emma Employee", email="emma@example.org", role="employee")
     actor = Actor(UserRole.EMPLOYEE, user=user["id"], name="Emma Employee")
     async with crm.database.write(actor) as tx:
-        incident = await opening.open_by_hand(tx, "site-lost", title="Power failure")
+        incident = await incidents.open_by_hand(tx, "site-lost", title="Power failure")
         await tx.connection.execute("UPDATE crm.mail_server SET configured = true")
     async with world(crm.database, actor) as pages:
         yield Desk(crm, pages, incident["id"])

@@ -8,14 +8,14 @@ from pathlib import Path
 from unittest.mock import Mock
 
 from threefold.kernel.clock import SystemClock
+from threefold_crm.crm_services import EdgeServices, Services
 from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import imports
 from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.serving_site import ServingSite
-from threefold_crm.services import EdgeServices, Services
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _MISSING = Mock(spec=[], side_effect=AssertionError("this route needs the edge"))
 NO_EDGE = EdgeServices(ServingSite, _MISSING, _MISSING, _MISSING)

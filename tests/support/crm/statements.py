@@ -29,17 +29,17 @@ from starlette.types import Message, Receive, Scope, Send
 from tests.support.crm.services import NO_EDGE, services
 from threefold.kernel.clock import SystemClock
 from threefold_crm import api, pages
+from threefold_crm.crm_services import provide
 from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import idempotency
 from threefold_crm.edge.audit import AuditBuffer
 from threefold_crm.edge.authentication import UserSession
+from threefold_crm.edge.deferred_requests import DeferredRequests
 from threefold_crm.edge.dpop import Proof
-from threefold_crm.edge.intake import DeferredRequests
+from threefold_crm.edge.edge_context import ConnectionLimit, EdgeRequestContext, RequestInfo
 from threefold_crm.edge.request_body import RequestBody
-from threefold_crm.edge.request_context import ConnectionLimit, EdgeRequestContext, RequestInfo
 from threefold_crm.model.permissions import Actor
-from threefold_crm.services import provide
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 
 @dataclass(frozen=True, slots=True)

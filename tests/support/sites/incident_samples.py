@@ -7,8 +7,8 @@ from typing import Any
 from uuid import uuid4
 
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.plan import entries, parts, scripts
-from threefold_crm.sql.database import Database
+from threefold_crm.readiness.plan import approved_scripts, part_types, plan_entries
+from threefold_crm.sql.crm_database import Database
 
 _SCRIPTS = {
     "en": "Hello {first_name}, about {issue}: {incident}. We will tell {company} more at {next_update}.",
@@ -20,14 +20,16 @@ async def write_plan(database: Database) -> None:
     """A board, objectives of 60 s and no loss, two seats, and for a lost site a step and scripts for calls."""
     member = {"name": "Ida Lead", "role": "Incident lead", "phone": "+49 (0)30 123-4567 x8", "substitute": "Sam Second"}
     async with database.write(SYSTEM) as tx:
-        await entries.add(tx, parts.BOARD, member | {"substitute_phone": "+49 170 7654321"})
-        await entries.add(tx, parts.PRIORITIES, {"name": "The CRM", "rto_seconds": 60, "rpo_seconds": 0})
-        await entries.add(tx, parts.AGREEMENTS, {"partner": "Call Help", "terms": "Two desks", "seats": 2})
-        await entries.add(tx, parts.STEPS, {"scenario": "site-lost", "text": "Call the board", "owner": member["role"]})
+        await plan_entries.add(tx, part_types.BOARD, member | {"substitute_phone": "+49 170 7654321"})
+        await plan_entries.add(tx, part_types.PRIORITIES, {"name": "The CRM", "rto_seconds": 60, "rpo_seconds": 0})
+        await plan_entries.add(tx, part_types.AGREEMENTS, {"partner": "Call Help", "terms": "Two desks", "seats": 2})
+        await plan_entries.add(
+            tx, part_types.STEPS, {"scenario": "site-lost", "text": "Call the board", "owner": member["role"]}
+        )
         for language, body in _SCRIPTS.items():
             values = {"scenario": "site-lost", "title": "First answer", "channel": "call", "language": language}
-            script = await entries.add(tx, parts.SCRIPTS, values | {"body": body})
-            await scripts.approve(tx, script["id"], script["version"])
+            script = await plan_entries.add(tx, part_types.SCRIPTS, values | {"body": body})
+            await approved_scripts.approve(tx, script["id"], script["version"])
 
 
 def entry(incident: object, at: datetime, kind: str, text: str, **data: Any) -> dict[str, Any]:

@@ -24,12 +24,12 @@ from tests.support.postgres.cluster import SUPERUSER, Cluster
 from tests.support.sites.protect_process import Process, Site, site, until
 from threefold.features.plan.plan_wiring import link_of
 from threefold.kernel.clock import SystemClock
-from threefold_crm.edge.app import edge_migrations
+from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.plan import entries, versions
-from threefold_crm.readiness.plan.parts import BOARD
+from threefold_crm.readiness.plan import plan_entries, plan_versions
+from threefold_crm.readiness.plan.part_types import BOARD
 from threefold_crm.request_context import Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 from threefold_crm.sql.migrate import crm_set, migrate
 
 MEMBER = {"name": "Zoë <b>Quintero</b>", "role": "Incident lead", "phone": "+49 (0)30 2312-5101"}
@@ -59,10 +59,10 @@ async def write_plan(cluster: Cluster) -> None:
 
     await asyncio.to_thread(create_tables)
     async with writing(cluster) as tx:
-        await entries.add(tx, BOARD, {field.name: "" for field in BOARD.fields} | MEMBER)
-        await entries.add_starter(tx)
-        await versions.approve_drafts(tx, versions.drafts_token(await versions.read_plan(tx.connection)))
-        await versions.approve(tx)
+        await plan_entries.add(tx, BOARD, {field.name: "" for field in BOARD.fields} | MEMBER)
+        await plan_entries.add_starter(tx)
+        await plan_versions.approve_drafts(tx, plan_versions.drafts_token(await plan_versions.read_plan(tx.connection)))
+        await plan_versions.approve(tx)
 
 
 @dataclass

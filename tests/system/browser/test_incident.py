@@ -14,7 +14,7 @@ from tests.support.browser.phone import check_first_screen, on_a_phone
 from tests.support.browser.world import CrmServer, Person
 from tests.support.sites.incident_samples import entry, site_failure, write_plan
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.incidents import timeline
+from threefold_crm.readiness.incidents import filed_timeline
 from threefold_crm.readiness.plan import seats
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -23,7 +23,7 @@ ACTIVE_SEATS = "SELECT count(*) FROM crm.plan_seats s JOIN crm.users u ON u.id =
 
 async def file(crm: CrmServer, *entries: dict[str, Any]) -> None:
     async with crm.database() as database, database.write(SYSTEM) as tx:
-        await timeline.file_entries(tx, entries)
+        await filed_timeline.file_entries(tx, entries)
 
 
 async def check(person: Person, name: str) -> None:

@@ -17,8 +17,8 @@ from tests.support.waiting import observe, outlast
 from threefold_crm.edge import invitations, read_only_state
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.readiness.incidents import opening, review
-from threefold_crm.readiness.outreach import messages
+from threefold_crm.readiness.incidents import incidents, resolution
+from threefold_crm.readiness.outreach import outreach_messages
 from threefold_crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -35,7 +35,7 @@ async def fill(tx) -> UUID:
     await create("contacts", full_name="Jan <b>Berg</b>", email="jan@example.com", account_id=account)
     await create("contacts", full_name="Otto Out", email="otto@example.com", account_id=account, do_not_contact=True)
     await create("contacts", full_name="Far Away", email="far@example.com")
-    return (await opening.open_by_hand(tx, "site-lost", title="Power failure", began_at=datetime.now(UTC)))["id"]
+    return (await incidents.open_by_hand(tx, "site-lost", title="Power failure", began_at=datetime.now(UTC)))["id"]
 
 
 async def see_the_notice(crm: CrmServer, browser: Browser, incident: UUID) -> None:
@@ -51,7 +51,7 @@ async def see_the_notice(crm: CrmServer, browser: Browser, incident: UUID) -> No
             await jan.check_layout("outreach-portal")
             await jan.check_accessibility()
             async with database.write(SYSTEM) as tx:
-                await review.resolve(tx, incident)
+                await resolution.resolve(tx, incident)
             await jan.page.clock.fast_forward(30_000)
             await expect(jan.page.locator("#notices")).to_have_count(0)
             await expect(jan.page.get_by_role("heading", name="My issues")).to_have_count(1)
@@ -90,7 +90,7 @@ async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Br
                 await read_only_state.keep(tx, read_only_state.checked("maintenance", None))
             await outlast(2.5)
             async with database.write(SYSTEM) as tx:
-                await messages.release(tx, incident, 1)
+                await outreach_messages.release(tx, incident, 1)
             await observe(2.5)
             assert len(inbox.received) == 1
             async with database.write(SYSTEM) as tx:

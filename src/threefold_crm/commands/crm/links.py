@@ -12,7 +12,7 @@ from threefold_crm.commands.crm.options import (
 )
 from threefold_crm.edge.invitations import invite
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.wiring.database import database_of, primary_of
+from threefold_crm.wiring.database_wiring import database_of, primary_of
 
 _SELECT_FIRST_USERS: Final = """
     SELECT DISTINCT ON (role) id, full_name, role FROM crm.users

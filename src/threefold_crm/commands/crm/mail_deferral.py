@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 import psycopg
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold_crm.model.errors import NotSaved
+from threefold_crm.model.crm_errors import NotSaved
 
 _REPEAT: Final = "deliver the message again; it is filed only once"
 

@@ -16,7 +16,7 @@ from threefold.settings.sections.sections import load_crm
 from threefold_crm.commands.crm.options import MailTestOptions
 from threefold_crm.mail_in.mailbox import ImapFolder, Mailbox
 from threefold_crm.mail_out.smtp import ServerFailed, SmtpServer, SmtpSession
-from threefold_crm.wiring.mail import mailbox_of, smtp_server_of
+from threefold_crm.wiring.mail_wiring import mailbox_of, smtp_server_of
 
 
 async def mail_test(given: MailTestOptions) -> None:

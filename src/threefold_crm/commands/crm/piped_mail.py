@@ -21,8 +21,8 @@ from threefold_crm.mail_in import filing, parser
 from threefold_crm.mail_in.filing import Filed, MailOutcome
 from threefold_crm.mail_in.parser import Mail
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.wiring.database import database_of, primary_of
-from threefold_crm.wiring.ledger_replay import ledger_of, read_ledger
+from threefold_crm.wiring.database_wiring import database_of, primary_of
+from threefold_crm.wiring.ledger_wiring import ledger_of, read_ledger
 
 _BLOCK_SIZE: Final = 2**20
 _SENTENCES: Final = {

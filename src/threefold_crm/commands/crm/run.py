@@ -32,17 +32,17 @@ from threefold_crm.commands.crm.options import (
     ServeOptions,
     VerifyLogOptions,
 )
-from threefold_crm.datalog import verification
+from threefold_crm.datalog import hash_chains
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.headers import origin_of
 from threefold_crm.edge.invitations import first_administrator, invite_contact
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.wiring import ledger_replay
-from threefold_crm.wiring import server as crm
-from threefold_crm.wiring.database import database_of, primary_of
+from threefold_crm.wiring import crm_wiring as crm
+from threefold_crm.wiring import ledger_wiring
+from threefold_crm.wiring.database_wiring import database_of, primary_of
 from threefold_crm.wiring.deferral import DeferralStores, site_names_by_address
-from threefold_crm.wiring.ledger_replay import has_protection, ledger_of
+from threefold_crm.wiring.ledger_wiring import has_protection, ledger_of
 
 _DATABASE_TIMEOUT_S = 60.0
 
@@ -110,7 +110,7 @@ async def _check_for_reading(settings: CrmSettings, ledger: ErasureLedger) -> No
     """Refuse to serve a recovered database with erased customers. A standby gets the erasures from its primary."""
     async with database_of(settings, SystemClock()) as database:
         if (await database.watch.check()).writer is not None:
-            await ledger_replay.refuse_restored_customers(database, ledger)
+            await ledger_wiring.refuse_restored_customers(database, ledger)
 
 
 async def _prepare(
@@ -131,7 +131,7 @@ async def _prepare(
     for migration in await asyncio.to_thread(crm.prepare, settings, conninfo):
         log_event("migration applied", file=migration.name)
     async with database_of(settings, clock, conninfo) as database:
-        await ledger_replay.replay_erasures(database, ledger)
+        await ledger_wiring.replay_erasures(database, ledger)
         if interrupted := await crm.fail_interrupted_imports(database):
             log_event("interrupted imports marked as failed", imports=interrupted)
     return True
@@ -171,7 +171,7 @@ async def verify_log(given: VerifyLogOptions) -> None:
             database_of(settings, SystemClock(), await primary_of(settings)) as database,
             database.read() as connection,
         ):
-            report = await verification.verify(connection, progress)
+            report = await hash_chains.verify(connection, progress)
     facts = {"records": report.records, "entries": report.entries, "erased": report.erased, "wrong": report.wrong}
     broken = [{"kind": each.kind, "id": str(each.id), "problem": each.problem} for each in report.broken]
     lines = [

@@ -7,10 +7,18 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from threefold_crm.pages.admin import audit, overview, people, service_levels, settings, take_back, webhook_pages
+from threefold_crm.pages.admin import (
+    admin_home,
+    audit_pages,
+    people,
+    service_levels,
+    settings_page,
+    take_back,
+    webhook_pages,
+)
 
 router = APIRouter(include_in_schema=False)
-for part in (overview, people, service_levels, webhook_pages, settings, audit, take_back):
+for part in (admin_home, people, service_levels, webhook_pages, settings_page, audit_pages, take_back):
     router.include_router(part.router)
 
 __all__ = ["router"]

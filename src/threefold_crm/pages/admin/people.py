@@ -9,10 +9,10 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.output.words import sentence
 from threefold_crm.cases import admin_queries
-from threefold_crm.model.errors import Conflict, Invalid, Stale
+from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.pages import listing
+from threefold_crm.pages import list_urls
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import (
     error_alert,
@@ -54,7 +54,7 @@ async def customers(
     context = {
         "people": found.rows,
         "text": text,
-        **listing.pager("/admin/customers", pairs, found.prev, found.next),
+        **list_urls.pager("/admin/customers", pairs, found.prev, found.next),
     }
     return render(request, "admin/customers.html", context)
 

@@ -16,10 +16,9 @@ from threefold.kernel.output.words import exact_duration, sentence
 from threefold.kernel.parsing.time_text import read_clock
 from threefold_crm.clocks import policies
 from threefold_crm.clocks.sla import Office
-from threefold_crm.model.errors import Conflict, Invalid, Stale
+from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.record_types import CASES, PRIORITIES, RECORD_TYPES, list_name
-from threefold_crm.pages.durations import minutes_of
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import (
     error_alert,
@@ -30,6 +29,7 @@ from threefold_crm.pages.staff import (
     version_of,
     with_message,
 )
+from threefold_crm.pages.typed_durations import minutes_of
 from threefold_crm.records import related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx, no_content

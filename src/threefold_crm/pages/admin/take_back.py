@@ -12,6 +12,7 @@ from threefold.ui.web.undo.backend import Json
 from threefold.ui.web.undo.job_view import listed_changes
 from threefold.ui.web.undo.undo_routes import PageHost, records_router
 from threefold_crm.cases import admin_queries
+from threefold_crm.crm_services import services_of
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.pages.formatting import author_without_name
 from threefold_crm.pages.query_parameters import id_or_none
@@ -19,7 +20,6 @@ from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import require_administrator
 from threefold_crm.records import related
 from threefold_crm.request_context import RequestContext
-from threefold_crm.services import services_of
 
 _BASE: Final = "/admin/take-back"
 

@@ -11,17 +11,17 @@ from pydantic import BaseModel
 
 from threefold.kernel.output.words import plural, sentence
 from threefold_crm.cases import admin_queries
+from threefold_crm.crm_services import services_of
 from threefold_crm.exchange import webhooks
 from threefold_crm.exchange.webhook_rules import ATTEMPTS, SIGNINGS
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES
-from threefold_crm.pages import listing
+from threefold_crm.pages import list_urls
 from threefold_crm.pages.query_parameters import one_of
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import error_alert, form_of, id_of, require_administrator, text_fields, with_message
 from threefold_crm.records import related
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
-from threefold_crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
 _KIND_NAMES: Final = tuple(name for name in RECORD_TYPES if name != "taggings")
@@ -149,8 +149,8 @@ async def _one(request: Request, ctx: RequestContext, id_: UUID, listed: _Delive
         "texts": {name: row[name] for name in ("url", "description", "signing")},
         "picked": row["kinds"],
         "webhook_path": path,
-        "here_path": listing.address(path, pairs),
-        **listing.pager(path, pairs, before, following),
+        "here_path": list_urls.address(path, pairs),
+        **list_urls.pager(path, pairs, before, following),
         **_errors(None),
     }
     block = "webhook_state" if request.method == "POST" else ""

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from fastapi import APIRouter
 
-from threefold_crm.pages.desk import feed, overview, report
+from threefold_crm.pages.desk import desk_home, feed_routes, report_form
 
 router = APIRouter(include_in_schema=False)
-for part in (feed, overview, report):
+for part in (feed_routes, desk_home, report_form):
     router.include_router(part.router)
 
 __all__ = ["router"]

@@ -14,13 +14,13 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.cases import cases, saved_replies
-from threefold_crm.mail_out import copies, queue
+from threefold_crm.mail_out import case_cc, mail_queue
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
+from threefold_crm.model.field_validation import parse_text
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, Field, FieldType, RecordType
-from threefold_crm.model.validation import parse_text
-from threefold_crm.pages import forms
-from threefold_crm.pages.employee.record import record_response
+from threefold_crm.pages import form_input
+from threefold_crm.pages.employee.record_page import record_response
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import case_of, form_of, id_of, kind_of, require_staff, text_fields, with_message
 from threefold_crm.records import attachments, related
@@ -61,7 +61,7 @@ async def answer_it(request: Request, ctx: CurrentContext, kind: str, record: st
     """
     of, id_ = kind_of(kind), id_of(record)
     require_staff(ctx.actor)  # customers answer on their own page (customer.py)
-    texts, files = await forms.fields_and_files(request)
+    texts, files = await form_input.fields_and_files(request)
     if of.name in CASES:
         permissions.check(ctx.actor, permissions.Permission.WORK, of.name)
         return await _answer(ctx, of, id_, texts, files)
@@ -73,7 +73,7 @@ async def _answer(
     ctx: RequestContext, kind: RecordType, id_: UUID, texts: dict[str, str], files: list[NewFile]
 ) -> Response:
     internal, status = texts.get("internal") == "true", texts.get("status") or None
-    body = forms.message_text(texts, files)
+    body = form_input.message_text(texts, files)
     channel = texts.get("channel") or "mail"
     is_mail = channel == "mail" and not internal
     added = _addresses(texts, "add_cc") if is_mail else []
@@ -82,9 +82,9 @@ async def _answer(
         signature = is_mail and texts.get("sign") and await saved_replies.signature_of(tx.connection, tx.actor.user)
         text = f"{body.rstrip()}\n\n{signature}" if signature else body
         message = await cases.answer(tx, kind, id_, text, channel=channel, internal=internal, status=status)
-        await copies.send(tx, message["id"], shown=texts.get("cc", "")[:_MAX_CC_LENGTH].split(), added=added)
+        await case_cc.send(tx, message["id"], shown=texts.get("cc", "")[:_MAX_CC_LENGTH].split(), added=added)
         await attachments.put_all(tx, kind, id_, files, interaction=message["id"])
-        return redirect_reply("", await queue.describe_answer(tx, message))
+        return redirect_reply("", await mail_queue.describe_answer(tx, message))
 
     return to_response(await ctx.write(work))
 
@@ -115,7 +115,7 @@ async def recipients(request: Request, ctx: CurrentContext, kind: str, record: s
 @router.post("/records/{kind}/{record}/cc")
 async def change_cc(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     require_staff(ctx.actor)
-    case, id_, texts = case_of(kind), id_of(record), await forms.fields(request)
+    case, id_, texts = case_of(kind), id_of(record), await form_input.fields(request)
     add, remove = _addresses(texts, "add"), [texts.get("remove", "")[: _ADDRESS.maximum]]
     reply = await ctx.write(no_content(lambda tx: cases.change_cc(tx, case, id_, add, remove)))
     return to_response(reply) if reply.status >= 400 else await recipients(request, ctx, kind, record)
@@ -127,7 +127,7 @@ async def _log_conversation(
     if kind.name != "contacts":
         raise NotFound("this record has no conversation", hint="log it on the contact, or answer the issue")
     details = {name: texts[name] for name in ("channel", "direction") if texts.get(name)}
-    body = forms.message_text(texts, files)
+    body = form_input.message_text(texts, files)
 
     async def work(tx: Tx) -> Reply:
         message = await records.create(tx, RECORD_TYPES["interactions"], {"body": body, "contact_id": id_, **details})

@@ -9,11 +9,11 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Invalid
+from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import MERGEABLE, RECORD_TYPES, RecordType
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
-from threefold_crm.records import merge, related
+from threefold_crm.records import merging, related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import CurrentContext, Reply, Tx
 
@@ -27,8 +27,8 @@ async def duplicates(request: Request, ctx: CurrentContext, kind: str = "contact
     require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
     async with ctx.read() as connection:
-        groups = await merge.duplicates(connection, of, _MAX_GROUPS)
-        done = await merge.merges(connection, of, 20)
+        groups = await merging.duplicates(connection, of, _MAX_GROUPS)
+        done = await merging.merges(connection, of, 20)
         titles = await related.titles_in(connection, of, [row for group in groups for row in group.rows])
     context = {
         "kind": of,
@@ -84,7 +84,7 @@ async def merge_two(request: Request, ctx: CurrentContext, kind: str) -> Respons
     }
 
     async def work(tx: Tx) -> Reply:
-        merge_id = await merge.merge(tx, of, keep, drop, choices)
+        merge_id = await merging.merge(tx, of, keep, drop, choices)
         return redirect_reply(
             f"/records/{of.name}/{keep}", f"The {of.name} were merged.", undo=f"/merges/{merge_id}/undo"
         )
@@ -100,7 +100,7 @@ async def undo(request: Request, ctx: CurrentContext, merge_id: str, goto: str =
     await request.body()
 
     async def work(tx: Tx) -> Reply:
-        row = await merge.undo(tx, id_)
+        row = await merging.undo(tx, id_)
         message = "Merge undone."
         if goto == "list":
             return redirect_reply(f"/duplicates?kind={row['kind']}", message)

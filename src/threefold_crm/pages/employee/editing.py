@@ -18,13 +18,14 @@ from fastapi.responses import JSONResponse
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
+from threefold_crm.crm_services import services_of
 from threefold_crm.model import permissions
-from threefold_crm.model.errors import Conflict, Invalid, InvalidValue, Stale
+from threefold_crm.model.crm_errors import Conflict, Invalid, InvalidValue, Stale
+from threefold_crm.model.field_validation import Writing, parse_text
 from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType, RecordType
-from threefold_crm.model.validation import Writing, parse_text
 from threefold_crm.pages import record_forms
 from threefold_crm.pages.employee import delete_question
-from threefold_crm.pages.employee.record import record_response
+from threefold_crm.pages.employee.record_page import record_response
 from threefold_crm.pages.formatting import instant
 from threefold_crm.pages.record_forms import writing_of
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
@@ -41,7 +42,6 @@ from threefold_crm.pages.staff import (
 from threefold_crm.records import related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
-from threefold_crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
 _TYPES: Final = (FieldType.TIME, FieldType.DATE, FieldType.CENTS, FieldType.INTEGER)

@@ -16,7 +16,8 @@ from fastapi import APIRouter, Request, Response
 from starlette.datastructures import UploadFile
 
 from threefold.kernel.errors import ThreefoldError
-from threefold_crm.datalog import history
+from threefold_crm.crm_services import services_of
+from threefold_crm.datalog import record_versions as history
 from threefold_crm.exchange import (
     csv_reading,
     file_kinds,
@@ -30,17 +31,16 @@ from threefold_crm.exchange import (
 )
 from threefold_crm.exchange.import_choices import ImportChoices
 from threefold_crm.exchange.import_plan import UNKNOWN_CURRENCY
-from threefold_crm.exchange.ticket_plan import INCOMPLETE
+from threefold_crm.exchange.ticket_import import INCOMPLETE
 from threefold_crm.exchange.value_counts import NOTHING
 from threefold_crm.exchange.value_questions import SurveyedColumn
 from threefold_crm.model import opt_outs, permissions
-from threefold_crm.model.errors import Conflict, Invalid
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, FieldType, RecordType
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
-from threefold_crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
 _MAX_LISTED: Final = 200

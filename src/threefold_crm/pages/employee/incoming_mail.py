@@ -12,7 +12,7 @@ from weakref import WeakKeyDictionary
 from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.output.words import plural
-from threefold_crm.mail_in import accepted_lists, html_view, senders, set_aside, stored
+from threefold_crm.mail_in import accepted_lists, html_view, senders, set_aside, stored_mail
 from threefold_crm.mail_in.filing import MailOutcome
 from threefold_crm.mail_in.mailbox import REPORT_INTERVAL_S
 from threefold_crm.pages.downloads import picture_lock
@@ -52,8 +52,10 @@ async def incoming(
     require_staff(ctx.actor)
     show = show if show in _TABS else _TABS[0]
     async with ctx.read() as connection:
-        messages, preceding, following = await stored.page(connection, after, before, set_aside=show == "set-aside")
-        mailbox = await stored.mailbox_state(connection)
+        messages, preceding, following = await stored_mail.page(
+            connection, after, before, set_aside=show == "set-aside"
+        )
+        mailbox = await stored_mail.mailbox_state(connection)
         context = {
             "show": show,
             "merge": merge,
@@ -62,8 +64,8 @@ async def incoming(
             "following": following,
             "mailbox": mailbox,
             "is_silent": mailbox is not None and _is_silent(mailbox),
-            "set_aside": await stored.count_set_aside(connection),
-            "max_count": stored.MAX_COUNT,
+            "set_aside": await stored_mail.count_set_aside(connection),
+            "max_count": stored_mail.MAX_COUNT,
             "senders": await senders.unconfirmed(connection, _MAX_SENDERS),
             "lists": await accepted_lists.all_of(connection),
         }
@@ -75,7 +77,7 @@ async def source(ctx: CurrentContext, message: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(message)
     async with ctx.read() as connection:
-        raw = await stored.source_of(connection, id_)
+        raw = await stored_mail.source_of(connection, id_)
     ctx.audit_view("incoming_mail", id_)
     return Response(raw, headers=_SOURCE_HEADERS, media_type="application/octet-stream")
 
@@ -91,7 +93,10 @@ async def html(ctx: CurrentContext, message: str) -> Response:
 
     async with _FRAME_SLOTS.setdefault(loop, asyncio.Semaphore(_FRAMES_AT_ONCE)):
         async with ctx.read() as connection:
-            raw, author = await stored.source_of(connection, id_), await stored.forwarded_author(connection, id_)
+            raw, author = (
+                await stored_mail.source_of(connection, id_),
+                await stored_mail.forwarded_author(connection, id_),
+            )
         document = await asyncio.to_thread(html_view.document_of, raw, forwarded_from=author, preview=preview)
     ctx.audit_view("incoming_mail", id_)
     return Response(document or _NO_HTML, headers={"X-Frame-Options": "SAMEORIGIN"}, media_type="text/html")
@@ -148,7 +153,7 @@ async def dismiss(request: Request, ctx: CurrentContext) -> Response:
     The form's ``ids`` names them, so a message that has arrived since then stays.
     """
     require_staff(ctx.actor)
-    ids = [id_of(each) for each in text_fields(await form_of(request)).get("ids", "").split()[: stored.PAGE_SIZE]]
+    ids = [id_of(each) for each in text_fields(await form_of(request)).get("ids", "").split()[: stored_mail.PAGE_SIZE]]
     days = set_aside.KEPT_AFTER_DISMISSAL.days
     reply = await ctx.write(no_content(lambda tx: set_aside.dismiss(tx, ids)))
     return with_message(to_response(reply), f"Dismissed. For {days} days you can file it under All.")

@@ -8,9 +8,10 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
-from threefold_crm.datalog.presence import WRITING, CaseVisit
-from threefold_crm.mail_in import stored
-from threefold_crm.model.errors import Forbidden, Invalid
+from threefold_crm.crm_services import edge_services_of, services_of
+from threefold_crm.datalog.case_presence import WRITING, CaseVisit
+from threefold_crm.mail_in import stored_mail
+from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.notifications import inbox, unread
 from threefold_crm.notifications.event_types import EVENT_TYPES, Channels
@@ -19,7 +20,6 @@ from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import case_of, form_of, id_of, require_staff, text_fields, with_message
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
-from threefold_crm.services import edge_services_of, services_of
 
 router = APIRouter(include_in_schema=False)
 _IN_BELL: Final = 8
@@ -51,12 +51,12 @@ async def _listed(request: Request, ctx: RequestContext, limit: int, before: UUI
     async with ctx.read() as connection:
         rows = await inbox.newest(connection, ctx.actor, limit + 1, before)
         count = await inbox.count_unread(connection, ctx.actor)
-        set_aside = await stored.count_set_aside(connection)
+        set_aside = await stored_mail.count_set_aside(connection)
     return {
         "rows": rows[:limit],
         "more": len(rows) > limit,
         "count": capped(count, inbox.MAX_COUNT),
-        "set_aside": capped(set_aside, stored.MAX_COUNT),
+        "set_aside": capped(set_aside, stored_mail.MAX_COUNT),
         "days": inbox.LIFETIME.days,
         "alerts": edge_services_of(request).site().protection.alerts if ctx.actor.is_administrator else (),
         "console_url": services_of(request).console_url,

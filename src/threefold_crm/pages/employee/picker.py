@@ -14,7 +14,7 @@ from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import kind_of, require_staff
 from threefold_crm.records import related
 from threefold_crm.records import service as records
-from threefold_crm.records.search import search_deleted
+from threefold_crm.records.text_search import search_deleted
 from threefold_crm.request_context import CurrentContext
 
 router = APIRouter(include_in_schema=False)

@@ -13,7 +13,7 @@ from threefold_crm.mail_in import set_aside
 from threefold_crm.model import permissions
 from threefold_crm.model.list_query import ListQuery
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
-from threefold_crm.pages import listing
+from threefold_crm.pages import list_urls
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import id_of, kind_of, require_staff
 from threefold_crm.records import attachments, related
@@ -62,8 +62,8 @@ async def recycle_bin(
         "titles": titles,
         "can_restore": permissions.allows(ctx.actor, permissions.Permission.DELETE, of.name),
         "text": text,
-        "address": listing.address("/bin", pairs),
-        **listing.pager("/bin", pairs, found.prev, found.next),
+        "address": list_urls.address("/bin", pairs),
+        **list_urls.pager("/bin", pairs, found.prev, found.next),
     }
     return render(request, "employee/bin.html", context)
 
@@ -86,7 +86,7 @@ async def deleted_files(
         "rows": rows,
         "titles": titles,
         "can_restore": {name: permissions.allows(ctx.actor, permissions.Permission.ATTACH, name) for name in LINKABLE},
-        **listing.pager("/bin/files", [], prev, following),
+        **list_urls.pager("/bin/files", [], prev, following),
     }
     return render(request, "employee/bin_files.html", context)
 

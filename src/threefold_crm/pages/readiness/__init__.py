@@ -7,7 +7,14 @@ from typing import Final
 
 from fastapi import APIRouter, Depends, Request
 
-from threefold_crm.pages.readiness import damage_forms, incidents, outreach, outreach_opt_out, plan_parts, seats
+from threefold_crm.pages.readiness import (
+    damage_pages,
+    incident_pages,
+    outreach_opt_out,
+    outreach_pages,
+    plan_pages,
+    seat_pages,
+)
 from threefold_crm.readiness.plan.seats import refuse_seat
 from threefold_crm.request_context import CurrentContext
 
@@ -23,7 +30,7 @@ async def _limit_seats(request: Request, ctx: CurrentContext) -> None:
 
 router = APIRouter(include_in_schema=False)
 router.include_router(outreach_opt_out.router)
-for part in (plan_parts, seats, outreach, damage_forms, incidents):
+for part in (plan_pages, seat_pages, outreach_pages, damage_pages, incident_pages):
     router.include_router(part.router, dependencies=[Depends(_limit_seats)])
 
 __all__ = ["router"]

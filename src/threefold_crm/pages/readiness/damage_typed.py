@@ -9,15 +9,15 @@ from fractions import Fraction
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.model.errors import Invalid, InvalidValue
+from threefold_crm.model.crm_errors import Invalid, InvalidValue
 from threefold_crm.model.written_numbers import read_amount, read_whole
 from threefold_crm.model.written_values import visible
-from threefold_crm.pages import durations
+from threefold_crm.pages import typed_durations
 from threefold_crm.pages.formatting import amount
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.readiness.damage.amounts import DAY_S, HOUR_S
 from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, MAX_CENTS, AssumedValue, Assumption, Unit, text_of
-from threefold_crm.readiness.damage.model import LOSSES
+from threefold_crm.readiness.damage.formulas import LOSSES
 
 MAX_LABEL: Final = 200
 _MAX_OUTAGE_DAYS: Final = 90
@@ -109,7 +109,7 @@ def _seconds(text: str) -> int:
         return round(Fraction(found[1].replace(",", ".")) * 60) * 60
     if found := _HOURS_AND_MINUTES.fullmatch(plain):
         return int(found[1]) * HOUR_S + int(found[2]) * 60
-    minutes = 0 if re.fullmatch("0 ?(m|min|minutes?)", plain) else durations.minutes_of(plain)
+    minutes = 0 if re.fullmatch("0 ?(m|min|minutes?)", plain) else typed_durations.minutes_of(plain)
     if minutes is None:
         raise InvalidValue("must be a duration like 8 h, 90 min or 2 days")
     return minutes * 60

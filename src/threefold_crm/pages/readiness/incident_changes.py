@@ -12,18 +12,18 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold_crm.model.errors import Invalid
+from threefold_crm.crm_services import desk_of, is_desk
+from threefold_crm.model.crm_errors import Invalid
+from threefold_crm.model.field_validation import parse_text
 from threefold_crm.model.record_types import Field, FieldType
-from threefold_crm.model.validation import parse_text
-from threefold_crm.pages import forms, record_forms
+from threefold_crm.pages import form_input, record_forms
 from threefold_crm.pages.record_forms import writing_of
 from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import id_of, require_staff, with_message
-from threefold_crm.readiness.incidents import opening, steps, timeline
-from threefold_crm.readiness.incidents.entries import MAX_TEXT
-from threefold_crm.readiness.plan.parts import SCENARIOS
+from threefold_crm.readiness.incidents import filed_timeline, incident_steps, incidents
+from threefold_crm.readiness.incidents.timeline_entries import MAX_TEXT
+from threefold_crm.readiness.plan.part_types import SCENARIOS
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx
-from threefold_crm.services import desk_of, is_desk
 
 _SCENARIO: Final = Field("scenario", FieldType.CHOICE, required=True, choices=tuple(SCENARIOS))
 _SUMMARY: Final = Field("summary", FieldType.LONG, maximum=MAX_TEXT, default="")
@@ -92,7 +92,7 @@ def form_of(fields: Iterable[Field], incident: Mapping[str, Any]) -> dict[str, A
 async def submitted(request: Request, ctx: RequestContext) -> dict[str, str]:
     """The fields of an employee's form."""
     require_staff(ctx.actor)
-    return await forms.fields(request)
+    return await form_input.fields(request)
 
 
 async def saved(
@@ -115,7 +115,7 @@ async def open_incident(request: Request, ctx: CurrentContext) -> Response:
     values = values_of(NEW, await submitted(request, ctx))
 
     async def work(tx: Tx) -> Reply:
-        row = await opening.open_by_hand(tx, **values)
+        row = await incidents.open_by_hand(tx, **values)
         if is_desk(request):
             await desk_of(request).note_silence(tx)
         message = (
@@ -129,14 +129,14 @@ async def open_incident(request: Request, ctx: CurrentContext) -> Response:
 @router.post("/incidents/{incident}/edit")
 async def change_facts(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = changes_of(FACTS, await submitted(request, ctx)), id_of(incident)
-    return await saved(ctx, lambda tx: opening.change(tx, id_, values), "Saved.", f"/incidents/{id_}")
+    return await saved(ctx, lambda tx: incidents.change(tx, id_, values), "Saved.", f"/incidents/{id_}")
 
 
 @router.post("/incidents/{incident}/next-update")
 async def set_next_update(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = values_of(NEXT_UPDATE, await submitted(request, ctx)), id_of(incident)
     message = "The next update is set." if values["next_update_at"] else "No further update is promised."
-    return await saved(ctx, lambda tx: opening.change(tx, id_, values), message)
+    return await saved(ctx, lambda tx: incidents.change(tx, id_, values), message)
 
 
 @router.post("/incidents/{incident}/entries")
@@ -144,7 +144,7 @@ async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> R
     values, id_ = values_of(ENTRY, await submitted(request, ctx)), id_of(incident)
 
     async def write(tx: Tx) -> UUID:
-        return await timeline.add_entry(tx, (await opening.leading(tx.connection, id_))["id"], **values)
+        return await filed_timeline.add_entry(tx, (await incidents.leading(tx.connection, id_))["id"], **values)
 
     return await saved(ctx, write, f"The {values['kind']} is in the timeline.")
 
@@ -152,37 +152,37 @@ async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> R
 @router.post("/incidents/{incident}/calls")
 async def request_calls(request: Request, ctx: CurrentContext, incident: str) -> Response:
     to, id_ = (await submitted(request, ctx)).get("to", ""), id_of(incident)
-    return await saved(ctx, lambda tx: opening.request_calls(tx, id_, to), "The request is saved.")
+    return await saved(ctx, lambda tx: incidents.request_calls(tx, id_, to), "The request is saved.")
 
 
 @router.post("/incidents/{incident}/steps")
 async def add_step(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = values_of(STEP, await submitted(request, ctx)), id_of(incident)
-    return await saved(ctx, lambda tx: steps.add(tx, id_, **values), "The step is added.")
+    return await saved(ctx, lambda tx: incident_steps.add(tx, id_, **values), "The step is added.")
 
 
 @router.post("/incidents/{incident}/steps/{step}/owner")
 async def assign_step(request: Request, ctx: CurrentContext, incident: str, step: str) -> Response:
     owner = values_of(OWNER, await submitted(request, ctx))["owner"]
     message = f"Assigned to {owner}." if owner else "The owner is removed."
-    return await saved(ctx, lambda tx: steps.assign(tx, id_of(incident), id_of(step), owner), message)
+    return await saved(ctx, lambda tx: incident_steps.assign(tx, id_of(incident), id_of(step), owner), message)
 
 
 @router.post("/incidents/{incident}/steps/{step}/done")
 async def finish_step(request: Request, ctx: CurrentContext, incident: str, step: str) -> Response:
     done = (await submitted(request, ctx)).get("done") != "false"
     message = "Marked as done." if done else "Marked as open."
-    return await saved(ctx, lambda tx: steps.finish(tx, id_of(incident), id_of(step), done=done), message)
+    return await saved(ctx, lambda tx: incident_steps.finish(tx, id_of(incident), id_of(step), done=done), message)
 
 
 @router.post("/incidents/{incident}/join")
 async def join(request: Request, ctx: CurrentContext, incident: str) -> Response:
     """Join the incident that the form names in ``duplicate`` to this one."""
     duplicate = id_of((await submitted(request, ctx)).get("duplicate", ""))
-    return await saved(ctx, lambda tx: opening.join(tx, duplicate, id_of(incident)), "The incidents are joined.")
+    return await saved(ctx, lambda tx: incidents.join(tx, duplicate, id_of(incident)), "The incidents are joined.")
 
 
 @router.post("/incidents/{incident}/separate")
 async def separate(ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
-    return await saved(ctx, lambda tx: opening.separate(tx, id_of(incident)), "The incidents are separate again.")
+    return await saved(ctx, lambda tx: incidents.separate(tx, id_of(incident)), "The incidents are separate again.")

@@ -14,9 +14,9 @@ from threefold_crm.pages.readiness.incident_changes import saved, submitted
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
 from threefold_crm.readiness.damage import estimates as damage
-from threefold_crm.readiness.incidents import measures, opening, review, steps
-from threefold_crm.readiness.plan.export import board
-from threefold_crm.readiness.plan.parts import span
+from threefold_crm.readiness.incidents import incident_steps, incidents, measures, resolution
+from threefold_crm.readiness.plan.part_types import span
+from threefold_crm.readiness.plan.plan_reading import board
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, CurrentContext, Tx
 
@@ -33,9 +33,9 @@ async def owners(connection: Connection, members: Sequence[Mapping[str, Any]]) -
 async def resolve_form(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await opening.leading(connection, id_of(incident))
-        warnings = await review.closing_warnings(connection, row["id"])
-        open_steps = sum(step["done_at"] is None for step in await steps.steps_of(connection, row["id"]))
+        row = await incidents.leading(connection, id_of(incident))
+        warnings = await resolution.closing_warnings(connection, row["id"])
+        open_steps = sum(step["done_at"] is None for step in await incident_steps.steps_of(connection, row["id"]))
     context = {"incident": row, "warnings": warnings, "open_steps": open_steps}
     return render(request, "readiness/incident_resolve.html", context)
 
@@ -47,22 +47,22 @@ async def resolve(request: Request, ctx: CurrentContext, incident: str) -> Respo
         id_of(incident),
     )
     message = "The incident is resolved."
-    return await saved(ctx, lambda tx: review.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
+    return await saved(ctx, lambda tx: resolution.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
 
 
 @router.post("/incidents/{incident}/reopen")
 async def reopen(ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(incident)
-    return await saved(ctx, lambda tx: review.reopen(tx, id_), "The incident is open again.", f"/incidents/{id_}")
+    return await saved(ctx, lambda tx: resolution.reopen(tx, id_), "The incident is open again.", f"/incidents/{id_}")
 
 
 @router.get("/incidents/{incident}/review")
 async def review_page(request: Request, ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await opening.leading(connection, id_of(incident))
-        read, names = await review.read(connection, row), await owners(connection, await board(connection))
+        row = await incidents.leading(connection, id_of(incident))
+        read, names = await resolution.read(connection, row), await owners(connection, await board(connection))
         context: dict[str, Any] = {"incident": row, "tab": "review", "review": read, "owners": names}
         if request.headers.get("hx-target") != "review-actions":
             context["damage"] = await damage.figures(connection, row["id"])
@@ -79,9 +79,9 @@ async def save_review(request: Request, ctx: CurrentContext, incident: str) -> R
     values, complete = incident_changes.changes_of(incident_changes.FINDINGS, texts), texts.get("complete") == "true"
 
     async def save(tx: Tx) -> None:
-        await opening.change(tx, id_, values)
+        await incidents.change(tx, id_, values)
         if complete:
-            await review.complete_review(tx, id_)
+            await resolution.complete_review(tx, id_)
 
     return await saved(ctx, save, "The review is complete." if complete else "Saved.", f"/incidents/{id_}/review")
 
@@ -89,15 +89,15 @@ async def save_review(request: Request, ctx: CurrentContext, incident: str) -> R
 @router.post("/incidents/{incident}/actions")
 async def add_action(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = incident_changes.values_of(incident_changes.ACTION, await submitted(request, ctx)), id_of(incident)
-    return await saved(ctx, lambda tx: steps.add(tx, id_, **values, of_review=True), "The action is added.")
+    return await saved(ctx, lambda tx: incident_steps.add(tx, id_, **values, of_review=True), "The action is added.")
 
 
 @router.get("/incidents/{incident}/report.pdf")
 async def report(ctx: CurrentContext, incident: str) -> Response:
     require_staff(ctx.actor)
     async with ctx.read() as connection:
-        row = await opening.leading(connection, id_of(incident))
-        document = await review.report(connection, row)
+        row = await incidents.leading(connection, id_of(incident))
+        document = await resolution.report(connection, row)
     name = f"incident-{row['began_at']:%Y-%m-%d}.pdf"
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
     return Response(await asyncio.to_thread(_pdf, document), media_type="application/pdf", headers=headers)

@@ -9,10 +9,10 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import HTMLResponse
 
 from threefold.kernel.errors import Unavailable
+from threefold_crm.crm_services import services_of
 from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages.rendering import ENVIRONMENT
-from threefold_crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
 

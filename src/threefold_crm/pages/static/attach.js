@@ -2,7 +2,7 @@
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
-  const MAX_SIZE = 25 * 2 ** 20; // pages/forms.py has the same limits
+  const MAX_SIZE = 25 * 2 ** 20; // pages/form_input.py has the same limits
   const MAX_FILES = 20;
   const MAX_TOTAL_SIZE = 60 * 2 ** 20;
   const states = new WeakMap(); // by form: {files, ready}

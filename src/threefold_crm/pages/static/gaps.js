@@ -1,5 +1,5 @@
 // Warns before a text with gaps is sent. A gap such as [first name] stands for a value that a saved reply or a script
-// did not find (readiness/gaps.py). data-field: the id of the text area.
+// did not find (readiness/text_gaps.py). data-field: the id of the text area.
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});

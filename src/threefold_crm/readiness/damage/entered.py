@@ -10,7 +10,7 @@ from uuid import UUID
 from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.model.errors import Invalid, Stale
+from threefold_crm.model.crm_errors import Invalid, Stale
 from threefold_crm.readiness.damage.assumptions import ASSUMPTIONS, AssumedValue
 from threefold_crm.request_context import Connection, Row, Tx
 

@@ -21,12 +21,13 @@ from psycopg.types.json import Jsonb
 
 from threefold.ui.printing.document import Block, DocumentSection, DocumentTable, FactList, Paragraph, Subheading
 from threefold_crm.clocks import sla
-from threefold_crm.model.errors import Conflict
+from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.written_numbers import money
-from threefold_crm.readiness.damage import amounts, assumptions, model, situation
-from threefold_crm.readiness.damage import situation as pools
-from threefold_crm.readiness.damage.model import DELAYED, LOSSES, Basis, Cost, DamageEstimate, Pool, Share
-from threefold_crm.readiness.damage.situation import OutageSituation
+from threefold_crm.readiness.damage import amounts, assumptions, formulas
+from threefold_crm.readiness.damage import estimate_inputs as pools
+from threefold_crm.readiness.damage import estimate_inputs as situation
+from threefold_crm.readiness.damage.estimate_inputs import OutageSituation
+from threefold_crm.readiness.damage.formulas import DELAYED, LOSSES, Basis, Cost, DamageEstimate, Pool, Share
 from threefold_crm.records import related
 from threefold_crm.request_context import Connection, Row, Tx
 
@@ -36,7 +37,7 @@ _TITLE: Final = "Damage"
 _NO_DATA: Final = "There is no estimate: the CRM has no won deals and no issues, and no assumption was entered."
 _PRODUCTS: Final = 10
 SOURCES: Final = {"default": "Default", "plan": "Set in the plan", "incident": "Set for this incident"}
-PRODUCT_ROWS: Final = {model.NONE: "No product", model.REST: "All other products"}
+PRODUCT_ROWS: Final = {formulas.NONE: "No product", formulas.REST: "All other products"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +135,7 @@ async def _compute(connection: Connection, found: OutageSituation) -> DamageEsti
         ],
     )
     plan, own = (found.plan, found.own.values) if found.incident else (found.own.values, {})
-    return model.estimate(basis, values, assumptions.describe(values, plan, own))
+    return formulas.estimate(basis, values, assumptions.describe(values, plan, own))
 
 
 async def _with_merges(connection: Connection, estimate: DamageEstimate | None) -> DamageEstimate | None:
@@ -146,11 +147,11 @@ async def _with_merges(connection: Connection, estimate: DamageEstimate | None) 
     if not kept:
         return estimate
     shares = (replace(share, key=kept.get(share.key, share.key)) for share in estimate.customers)
-    return replace(estimate, customers=model.largest(shares, model.MAX_NAMED))
+    return replace(estimate, customers=formulas.largest(shares, formulas.MAX_NAMED))
 
 
 def ids_of(shares: tuple[Share, ...]) -> list[UUID]:
-    return [UUID(share.key) for share in shares if share.key not in (model.NONE, model.REST)]
+    return [UUID(share.key) for share in shares if share.key not in (formulas.NONE, formulas.REST)]
 
 
 _FIXED: Final = """
@@ -270,7 +271,7 @@ def _actual_costs(damage: EstimatedDamage) -> tuple[Block, ...]:
 
 
 async def _products(connection: Connection, estimate: DamageEstimate) -> DocumentTable:
-    shares = model.largest(estimate.products, _PRODUCTS)
+    shares = formulas.largest(estimate.products, _PRODUCTS)
     titles = await related.titles(connection, {"products": ids_of(shares)})
     names = PRODUCT_ROWS | {str(id_): title for id_, title in titles.items()}
     rows = tuple(

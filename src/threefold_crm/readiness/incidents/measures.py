@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from threefold.ui.printing.document import Document, DocumentSection, DocumentTable, FactList, Paragraph, Subheading
-from threefold_crm.readiness.plan.parts import SCENARIOS, span
+from threefold_crm.readiness.plan.part_types import SCENARIOS, span
 from threefold_crm.request_context import Row
 
 MILESTONES: Final = {

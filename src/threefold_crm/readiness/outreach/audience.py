@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.mail_out import outreach_mail, refusals
+from threefold_crm.mail_out import attempts, outreach_mail
 from threefold_crm.model.record_types import NO_COMPANY
 from threefold_crm.request_context import Connection, Row, Tx
 
@@ -36,9 +36,9 @@ _ALREADY: Final = "already"
 _COUNTED: Final = {
     "": "will_be_told",
     _ALREADY: "already_told",
-    refusals.OPTED_OUT: "opted_out",
-    refusals.NO_ADDRESS: "no_address",
-    refusals.SAME_ADDRESS: "same_address",
+    attempts.OPTED_OUT: "opted_out",
+    attempts.NO_ADDRESS: "no_address",
+    attempts.SAME_ADDRESS: "same_address",
 }
 
 
@@ -258,7 +258,7 @@ async def values_for(connection: Connection, person: Row, scope: IncidentScope) 
 
 # Right after an import the statistics are old, and the planner would repeat whole scans for each contact.
 _HASH_JOINS: Final = "SET LOCAL enable_nestloop = off"
-_WITHDRAWN: Final = f"(m.state = 'cancelled' AND m.error = '{refusals.STOPPED}' AND NOT m.in_doubt)"
+_WITHDRAWN: Final = f"(m.state = 'cancelled' AND m.error = '{attempts.STOPPED}' AND NOT m.in_doubt)"
 _AUDIENCE: Final = f"""
     WITH RECURSIVE told (id) AS (
         SELECT m.contact_id FROM crm.outreach_messages o JOIN crm.outgoing_mail m ON m.outreach_id = o.id
@@ -283,7 +283,7 @@ _AUDIENCE: Final = f"""
     SELECT id, language, wave, CASE
         WHEN q.id IS NOT NULL THEN '{_ALREADY}' WHEN left_out <> '' THEN left_out
         WHEN t.address IS NOT NULL OR row_number() OVER (PARTITION BY address ORDER BY wave, id) > 1
-            THEN '{refusals.SAME_ADDRESS}'
+            THEN '{attempts.SAME_ADDRESS}'
         ELSE '' END AS left_out
     FROM affected LEFT JOIN (SELECT DISTINCT id FROM queued) q USING (id)
         LEFT JOIN (SELECT DISTINCT address FROM queued) t USING (address)
@@ -291,7 +291,7 @@ _AUDIENCE: Final = f"""
 _REMOVE_UNTOLD: Final = f"""
     WITH withdrawn AS (DELETE FROM crm.outgoing_mail m WHERE outreach_id = %(message)s AND {_WITHDRAWN} RETURNING id)
     DELETE FROM crm.outreach_recipients WHERE message_id = %(message)s
-        AND (mail_id IS NULL AND left_out <> '{refusals.ERASED}' OR mail_id IN (TABLE withdrawn))
+        AND (mail_id IS NULL AND left_out <> '{attempts.ERASED}' OR mail_id IN (TABLE withdrawn))
 """
 _INSERT: Final = f"""
     INSERT INTO crm.outreach_recipients (message_id, wave, contact_id, left_out)
@@ -301,11 +301,11 @@ _INSERT: Final = f"""
 # Subqueries and no joins, so that each row takes two lookups in indexes, whatever the statistics say.
 _REPLACE_LOST: Final = f"""
     UPDATE crm.outreach_recipients r SET left_out = ''
-    WHERE r.message_id = %(message)s AND r.left_out = '{refusals.SAME_ADDRESS}' AND (
+    WHERE r.message_id = %(message)s AND r.left_out = '{attempts.SAME_ADDRESS}' AND (
         SELECT c.deleted_at IS NULL AND NOT EXISTS (
             SELECT FROM crm.outgoing_mail m WHERE outreach_id = %(message)s AND lower(to_address) = lower(c.email)
               AND ({outreach_mail.TOLD}
-                   OR m.error NOT IN ('{refusals.DELETED}', '{refusals.MERGED}', '{refusals.NO_ADDRESS}')))
+                   OR m.error NOT IN ('{attempts.DELETED}', '{attempts.MERGED}', '{attempts.NO_ADDRESS}')))
         FROM crm.contacts c WHERE c.id = r.contact_id)
 """
 # With products in the scope, the issue and the product are among these.

@@ -15,9 +15,9 @@ from uuid import UUID
 
 from threefold.kernel.errors import BadInput
 from threefold.ui.printing.document import DocumentSection, DocumentTable
-from threefold_crm.mail_out import refusals
+from threefold_crm.mail_out import attempts
 from threefold_crm.model.list_query import PagePosition, cut, page_request
-from threefold_crm.readiness.outreach import messages
+from threefold_crm.readiness.outreach import outreach_messages
 from threefold_crm.readiness.outreach.texts import Text
 from threefold_crm.request_context import Connection, Row
 
@@ -119,7 +119,7 @@ _RECIPIENTS: Final = f"""
              WHEN m.state IN ('sent', 'failed') THEN m.state
              WHEN m.state = 'cancelled' THEN CASE WHEN m.settled_at >= m.expires_at THEN 'failed' ELSE 'left_out' END
              ELSE 'waiting' END AS state,
-        coalesce(nullif(r.left_out, ''), m.error, CASE WHEN %(stopped)s THEN '{refusals.STOPPED}' ELSE '' END) AS reason
+        coalesce(nullif(r.left_out, ''), m.error, CASE WHEN %(stopped)s THEN '{attempts.STOPPED}' ELSE '' END) AS reason
     FROM crm.outreach_recipients r LEFT JOIN LATERAL (
         SELECT * FROM crm.outgoing_mail WHERE id = r.mail_id AND r.mail_id IS NOT NULL LIMIT 1) m ON true
     WHERE r.message_id = %(message)s
@@ -130,7 +130,7 @@ _COUNTS: Final = f"""
 """
 _LIST: Final = f"""
     SELECT r.*, c.full_name AS name, c.phone, c.no_calls OR c.do_not_contact AS no_calls, a.name AS company,
-           CASE WHEN reason = '{refusals.ERASED}' THEN '' ELSE coalesce(r.to_address, c.email) END AS email
+           CASE WHEN reason = '{attempts.ERASED}' THEN '' ELSE coalesce(r.to_address, c.email) END AS email
     FROM (SELECT * FROM ({_RECIPIENTS}) r WHERE %(state)s IN ('', state) {{where}}
           ORDER BY wave {{direction}}, contact_id {{direction}} LIMIT {{limit}}) r
         LEFT JOIN crm.contacts c ON c.id = r.contact_id LEFT JOIN crm.accounts a ON a.id = c.account_id
@@ -141,7 +141,7 @@ _LIST: Final = f"""
 async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     """The sums over all messages, and each of the ``messages``, oldest first. ``sent`` includes ``answered``."""
     listed: list[dict[str, Any]] = []
-    stored = await messages.of_incident(connection, incident_id)
+    stored = await outreach_messages.of_incident(connection, incident_id)
     for message in reversed(stored):
         found = await of_message(connection, message)
         subject, _ = Text(**message["texts"][0]).filled(message["shared"])
@@ -152,7 +152,7 @@ async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
         "messages": listed,
         **{name: sum(each[name] for each in listed) for name in _FIGURE_COUNTS if name != "affected"},
         **(await cursor.fetchall())[0],
-        "sending": any(each["state"] in messages.UNFINISHED or each["waiting"] for each in listed),
+        "sending": any(each["state"] in outreach_messages.UNFINISHED or each["waiting"] for each in listed),
     }
 
 

@@ -18,11 +18,11 @@ from uuid import UUID
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold_crm.mail_out import outreach_mail, queue, refusals
+from threefold_crm.mail_out import attempts, mail_queue, outreach_mail
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.readiness.outreach import audience, messages, results
+from threefold_crm.readiness.outreach import audience, outreach_messages, results
 from threefold_crm.request_context import RecordChange, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 _CATCH_UP: Final = timedelta(seconds=2)  # the loop runs about once a second
 _QUEUED_SECONDS: Final = 5
@@ -61,10 +61,10 @@ async def _advance(tx: Tx, message: Row) -> None:
     if not message["listed"]:
         await audience.write_recipients(tx, message)
         await tx.connection.execute("UPDATE crm.outreach_messages SET listed = true WHERE id = %s", [message["id"]])
-        tx.changed.add(RecordChange(messages.LIVE_KIND, message["incident_id"]))
+        tx.changed.add(RecordChange(outreach_messages.LIVE_KIND, message["incident_id"]))
         return
     queued, held = (await (await tx.connection.execute(_UNTRIED, [message["id"]])).fetchall())[0].values()
-    following = await messages.next_wave(tx.connection, message["id"])
+    following = await outreach_messages.next_wave(tx.connection, message["id"])
     if message["wave"] is not None:
         if following is not None and following <= message["wave"]:  # a wider scope can add to an earlier wave
             await _fill_queue(tx, message, queued)
@@ -88,7 +88,7 @@ async def _start_wave(tx: Tx, message: Row, wave: int) -> None:
     await _set(tx, message, "running", wave)
     waiting = (await results.of_message(tx.connection, message, wave)).total["waiting"]
     text = f"wave {wave} started: {waiting:,} to tell among {audience.WAVES[wave]}"
-    await messages.note(tx, message, "wave-started", text, wave=wave, waiting=waiting)
+    await outreach_messages.note(tx, message, "wave-started", text, wave=wave, waiting=waiting)
 
 
 async def _end_wave(tx: Tx, message: Row) -> None:
@@ -99,14 +99,16 @@ async def _end_wave(tx: Tx, message: Row) -> None:
         f"wave {wave} ended: {counts['reached']:,} sent, {counts['failed']:,} failed, {counts['left_out']:,} left out"
     )
     text += f", {counts['waiting']:,} to be tried again" if counts["waiting"] else ""
-    await messages.note(tx, message, "wave-ended", text, wave=wave, sent=counts["reached"], failed=counts["failed"])
+    await outreach_messages.note(
+        tx, message, "wave-ended", text, wave=wave, sent=counts["reached"], failed=counts["failed"]
+    )
 
 
 async def _set(tx: Tx, message: Row, state: str, wave: int | None) -> None:
     await tx.connection.execute(
         "UPDATE crm.outreach_messages SET state = %s, wave = %s WHERE id = %s", [state, wave, message["id"]]
     )
-    tx.changed.add(RecordChange(messages.LIVE_KIND, message["incident_id"]))
+    tx.changed.add(RecordChange(outreach_messages.LIVE_KIND, message["incident_id"]))
 
 
 async def _fill_queue(tx: Tx, message: Row, queued: int) -> None:
@@ -117,18 +119,18 @@ async def _fill_queue(tx: Tx, message: Row, queued: int) -> None:
     cursor = await tx.connection.execute(_PENDING, [message["id"], message["wave"], count])
     contacts = sorted(row["contact_id"] for row in await cursor.fetchall())
     people = {contact: await outreach_mail.lock_person(tx, contact) for contact in contacts}  # before other locks
-    wording = await messages.wording_of(tx.connection, message)
+    wording = await outreach_messages.wording_of(tx.connection, message)
     for contact, person in people.items():
         left_out = await outreach_mail.refusal(tx.connection, message["id"], person)
         mail = None if left_out else await _enqueue(tx, message["id"], contact, person, wording)
         await tx.connection.execute(_MARK, [left_out, mail, message["id"], contact])
 
 
-async def _enqueue(tx: Tx, message: UUID, contact: UUID, person: Row, wording: messages.Wording) -> UUID:
+async def _enqueue(tx: Tx, message: UUID, contact: UUID, person: Row, wording: outreach_messages.Wording) -> UUID:
     subject, body = await wording.for_person(tx.connection, person)
     address, name = person["email"], person["full_name"]
-    letter = queue.Letter(refusals.OUTREACH, address, name, subject, body, contact_id=contact, outreach_id=message)
-    return await queue.enqueue(tx, letter)
+    letter = mail_queue.Letter(attempts.OUTREACH, address, name, subject, body, contact_id=contact, outreach_id=message)
+    return await mail_queue.enqueue(tx, letter)
 
 
 _DUE: Final = "FROM crm.outreach_messages WHERE (state = 'running' OR state IN ('paused', 'held') AND NOT listed)"

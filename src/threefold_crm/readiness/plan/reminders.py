@@ -15,10 +15,10 @@ from threefold.kernel.report import log_event
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.notifications import event_types
 from threefold_crm.notifications.inbox import Notice, notify
-from threefold_crm.readiness.plan.contents import REMINDER_DAYS, day_text
-from threefold_crm.readiness.plan.export import today
+from threefold_crm.readiness.plan.plan_contents import REMINDER_DAYS, day_text
+from threefold_crm.readiness.plan.plan_reading import today
 from threefold_crm.request_context import Connection, Row, Tx
-from threefold_crm.sql.database import Database
+from threefold_crm.sql.crm_database import Database
 
 EVERY_S: Final = 300.0
 _RETRY_S: Final = 5.0

@@ -17,12 +17,12 @@ from psycopg import sql
 
 from threefold.kernel.output.words import plural
 from threefold_crm.clocks import case_states
-from threefold_crm.model.errors import Conflict, Forbidden
+from threefold_crm.model.crm_errors import Conflict, Forbidden
 from threefold_crm.model.permissions import SEAT_NAME, Actor, UserRole
 from threefold_crm.model.record_types import CASES, RECORD_TYPES
 from threefold_crm.notifications.event_types import EVENT_TYPES
-from threefold_crm.readiness.incidents import tables as incidents
-from threefold_crm.readiness.plan import tables
+from threefold_crm.readiness.incidents import incident_rows as incidents
+from threefold_crm.readiness.plan import plan_rows
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
@@ -75,7 +75,7 @@ async def prepare_logins(tx: Tx, agreement: Row) -> None:
     first = (await cursor.fetchall())[0]["first"]
     for number in range(first, first + wanted - len(seats)):
         user = await _create(tx, number)
-        await tables.insert(tx, TABLE, {"agreement_id": agreement["id"], "number": number, "user_id": user})
+        await plan_rows.insert(tx, TABLE, {"agreement_id": agreement["id"], "number": number, "user_id": user})
 
 
 async def usable_login(tx: Tx, seat: Row) -> UUID:
@@ -102,7 +102,7 @@ async def _create(tx: Tx, number: int) -> UUID:
 async def _remove(tx: Tx, seat: Row) -> None:
     if seat["incident_id"] is not None:
         raise Conflict("seats of this agreement are unlocked", hint="lock them on the incident's page first")
-    await tables.update(tx, TABLE, seat, {"deleted_at": tx.now})
+    await plan_rows.update(tx, TABLE, seat, {"deleted_at": tx.now})
     if await _exists(tx, seat["user_id"]):
         await records.delete(tx, _USERS, seat["user_id"], None)
 
@@ -113,13 +113,13 @@ async def unlock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> l
     Raises Forbidden, NotFound, and Conflict if the incident is not open.
     """
     await incidents.lock(tx)  # resolving takes it too, so no seat stays unlocked after that
-    await tables.begin_change(tx)
+    await plan_rows.begin_change(tx)
     if (await incidents.get(tx.connection, incident_id))["state"] != "open":
         raise Conflict("the incident is resolved", hint="extra seats can be unlocked only for an open incident")
     seats = await _seats(tx, None, only)
     for seat in seats:
         user = await usable_login(tx, seat)
-        seat.update(await tables.update(tx, TABLE, seat, {"user_id": user, "incident_id": incident_id}))
+        seat.update(await plan_rows.update(tx, TABLE, seat, {"user_id": user, "incident_id": incident_id}))
         await _set_active(tx, user, active=True)
     if seats:
         text = f"Unlocked {_described(seats)}."
@@ -137,7 +137,7 @@ async def lock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> int
         return 0
     cases = await _unassign(tx, [seat["user_id"] for seat in seats])
     for seat in seats:
-        await tables.update(tx, TABLE, seat, {"incident_id": None})
+        await plan_rows.update(tx, TABLE, seat, {"incident_id": None})
         await _set_active(tx, seat["user_id"], active=False)
     text = f"Locked {_described(seats)}." + (f" {plural(cases, 'open issue')} went back to the queue." if cases else "")
     await incidents.add_entry(tx, incident_id, "seats", text, {"action": "locked", "seats": len(seats)})
@@ -147,7 +147,7 @@ async def lock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> int
 async def unlocked_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> list[Row]:
     """The seats that are unlocked for the incident. No other transaction can lock them before this one ends."""
     await incidents.lock(tx)
-    await tables.lock(tx)
+    await plan_rows.lock(tx)
     return await _seats(tx, incident_id, only)
 
 
