@@ -10,7 +10,7 @@ CREATE TABLE edge.settings (        -- seen by every edge within a second
 -- One row for each intake that was filed or rejected, written with what it brought: this is what makes it once. Kept:
 -- a copy that lay in a store through an outage may come back at any time.
 CREATE TABLE edge.intake (
-    id          uuid PRIMARY KEY,           -- from author and key: deferred_requests.py
+    id          uuid PRIMARY KEY,           -- from author and key: intake.py
     user_id     uuid NOT NULL,              -- no reference: the row outlives the person
     device_id   uuid,
     state       text NOT NULL CHECK (state IN ('applied', 'rejected')),

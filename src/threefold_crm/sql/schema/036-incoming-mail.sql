@@ -7,7 +7,7 @@ CREATE TABLE crm.incoming_mail (
     filed_at       timestamptz NOT NULL DEFAULT now(),
     dismissed_at   timestamptz,
     outcome        text NOT NULL CHECK (outcome IN ('issue', 'answer', 'note', 'set aside', 'dismissed', 'erased')),
-    category       text NOT NULL DEFAULT '',    -- why it was set aside (mail_in/automatic_mail.py)
+    category       text NOT NULL DEFAULT '',    -- why it was set aside (mail_in/screening.py)
     reason         text NOT NULL DEFAULT '',
     sender         text NOT NULL DEFAULT '',    -- the address, in lower case
     sender_name    text NOT NULL DEFAULT '',

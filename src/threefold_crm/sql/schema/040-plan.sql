@@ -1,5 +1,5 @@
 -- The plan for the day of a disaster (readiness/plan/). It holds no data of customers.
--- All tables but plan_reminders are in the data log. Scenarios are the keys of readiness/plan/part_types.py.
+-- All tables but plan_reminders are in the data log. Scenarios are the keys of readiness/plan/scenarios.py.
 
 CREATE TEMP TABLE record_columns (
     version     integer NOT NULL DEFAULT 1 CHECK (version > 0),

@@ -34,7 +34,7 @@ CREATE TABLE crm.outreach_recipients (
     message_id  uuid NOT NULL,
     wave        smallint NOT NULL,
     contact_id  uuid NOT NULL,
-    left_out    text NOT NULL DEFAULT '',   -- why no e-mail was queued (mail_out/attempts.py)
+    left_out    text NOT NULL DEFAULT '',   -- why no e-mail was queued (mail_out/rules.py)
     mail_id     uuid,                       -- in crm.outgoing_mail, which has the state of the delivery
     answered_at timestamptz,
     case_kind   text,                       -- the issue with the answer

@@ -3,7 +3,7 @@ CREATE SEQUENCE crm.issue_numbers AS integer;
 GRANT USAGE ON SEQUENCE crm.issue_numbers TO PUBLIC;  -- the right to insert an issue is enough
 
 -- Existing issues are numbered without log entries: their versions and times stay, and the changes feed and the
--- webhooks report nothing. datalog/record_versions.py verifies their creation without the column.
+-- webhooks report nothing. datalog/history.py verifies their creation without the column.
 ALTER TABLE crm.queries ADD COLUMN number integer, DISABLE TRIGGER stamped, DISABLE TRIGGER log_update;
 ALTER TABLE crm.requests ADD COLUMN number integer, DISABLE TRIGGER stamped, DISABLE TRIGGER log_update;
 WITH numbered AS (

@@ -1,4 +1,4 @@
--- The further addresses of a case (mail_out/case_cc.py). A row counts only while the case belongs to its customer.
+-- The further addresses of a case (mail_out/copies.py). A row counts only while the case belongs to its customer.
 CREATE TABLE crm.mail_copies (
     case_id    uuid NOT NULL,
     contact_id uuid NOT NULL,       -- the customer of the case when the row was written
