@@ -42,8 +42,8 @@ _SPARING = leader_status(stores=_LINES, commits=CommitReport(answered_s=0.5), sp
 _KEYRING = Keyring(bytes(32))
 _QUICK = """
 from threefold.protect.reports import leader_beacon as beacon, store_writes
-from threefold.protect.leader import beacon_writer, idleness, spared_beacon
-idleness._SPARSE_QUIET_S = spared_beacon._AFTER_REQUEST_S = 3
+from threefold.protect.leader import beacon_writer, idleness
+idleness._SPARSE_QUIET_S = idleness._AFTER_REQUEST_S = 3
 idleness._REFUSED_FOR_S = beacon.WAKE_POLL_S = beacon.PERIOD_S = 0.5
 beacon_writer.SPARSE_BEACON_S = store_writes.SPARSE_BEACON_S = beacon.IDLE_PERIOD_S = 3600
 """

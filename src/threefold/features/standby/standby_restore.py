@@ -1,8 +1,8 @@
 """Restores the data folder of a warm standby, into an empty folder or over an existing database.
 
 In both cases the newest snapshot is written into the folder, and only the chunks that differ are fetched
-(files_restore.py). The folder of a former primary has nearly all chunks already, so rebuilding it costs only the
-changes.
+(recover/snapshot/snapshot_restore.py). The folder of a former primary has nearly all chunks already, so rebuilding it
+costs only the changes.
 
 An interrupted call is continued by the next one. The marker file is written first, and the folder has no control file
 until it is complete and has standby.signal, so that no server can start on a mixture of files, or as a primary.

@@ -3,8 +3,8 @@
 The settings decide, together with the folders that this host shows. The files may be on another host, so a set whose
 folder is absent or empty here is taken at its word.
 
-`threefold init` looks for the folders of an application with the same functions, which block.
-Beside a preset's usual paths, Odoo's own settings say where its folders are. What cannot be read is left out.
+`threefold init` looks for the folders of an application with the same functions, which block. Beside a preset's usual
+paths, Odoo's own settings say where its folders are. What cannot be read is left out.
 """
 
 from __future__ import annotations

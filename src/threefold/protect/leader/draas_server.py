@@ -1,13 +1,13 @@
 """The DRaaS server process behind `threefold protect`.
 
 The loop reads which site is active and leads the log for that site's primary (leader_loop.py). A switch to another site
-fences this server; the loop then continues and leads for the new site as soon as that site serves. The server keeps
-no state on disk, a spool aside. It ends when it is stopped, when another DRaaS server fences it, or when it would be
+fences this server; the loop then continues and leads for the new site as soon as that site serves. The server keeps no
+state on disk, a spool aside. It ends when it is stopped, when another DRaaS server fences it, or when it would be
 unsafe to continue.
 
-`SitePoll` decides how often the active site is read.
-Stores send no notifications, and providers bill each read. So the interval is short only for a limited time after a
-sign of a switch. It affects how soon the new site confirms commits, never safety (candidacy.py).
+`SitePoll` decides how often the active site is read. Stores send no notifications, and providers bill each read. So the
+interval is short only for a limited time after a sign of a switch. It affects how soon the new site confirms commits,
+never safety (candidacy.py).
 
 While no switch is under way, most reads only ask whether a new one was ordered (`last_switch`).
 """

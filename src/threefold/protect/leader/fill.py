@@ -4,16 +4,16 @@ A listing only says what may be missing. Each object is decrypted and verified b
 object is created once, so a copy never replaces anything. An entry is copied only if it counts: it belongs to an epoch
 that is over, or is settled in the current one. Seals are copied only to the other slots.
 
-The files agent writes to the stores on its own, so only a regular pass finds the third copies that it has left out.
-All copies leave the uplink to commits (storage/line).
+The files agent writes to the stores on its own, so only a regular pass finds the third copies that it has left out. All
+copies leave the uplink to commits (storage/line).
 
 The notice of an upgrade is the one exception: it is a beacon, and a newer one replaces an older one.
 
-**Stored documents** (`DocumentRule`, quorum/document_procedures.py).
-A copy that only one store holds may be that of a writer who has lost the name to another. So it is copied only if all
-sources have answered, and not to a joining store while the old three stores can still decide the name.
+`DocumentRule` chooses the copy of a stored document (quorum/document_procedures.py). A copy that only one store holds
+may be that of a writer who has lost the name to another. So it is copied only if all sources have answered, and not to
+a joining store while the old three stores can still decide the name.
 
-**Stray files** are recognised among the listed keys, and so is a listing that lacks objects (stores/strays.py).
+Stray files are recognised among the listed keys, and so is a listing that lacks objects (stores/strays.py).
 """
 
 from __future__ import annotations

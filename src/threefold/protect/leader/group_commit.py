@@ -5,8 +5,8 @@
 A slot costs the same processor time and the same paid requests for one commit as for twenty. So commits that arrive
 while a slot is in flight wait, as with PostgreSQL's commit_delay. How long depends on the latency of the stores:
 
-- *Near* stores answer within `GATHER_S`. Commits wait until the slot in flight is settled. They never wait longer,
-  because the next slot is sent immediately.
+- *Near* stores answer within `NEAR_LATENCY_S`. Commits wait until the slot in flight is settled. They never wait
+  longer, because the next slot is sent immediately.
 - *Far* stores take longer. Commits wait for a small fraction of a slot's latency. Slots are pipelined, so waiting for
   the slot in flight would cost two round trips instead of one. The fraction is an eighth. With a wide window, it
   shrinks as more slots are in flight, so only a busy system sends more requests.

@@ -10,10 +10,10 @@ does the end of a WAL segment: each snapshot causes one, and the monitoring then
 With *sparse* beacons, which a frugal system has (storage/terms.py), frequent WAL leaves the leader idle too, and
 `_SPARSE_QUIET_S` is enough.
 
-While the leader is not idle, one store can miss most beacons (`SparedBeacon`).
-Any two stores include one with a current beacon, so the store that charges most can be *spared*. It gets the beacon
-that announces this, and then one every `SPARSE_BEACON_S`. It gets every beacon during a fault, and after a request to
-wake up through the stores: that reader may reach no other store.
+While the leader is not idle, one store can miss most beacons (`SparedBeacon`). Any two stores include one with a
+current beacon, so the store that charges most can be *spared*. It gets the beacon that announces this, and then one
+every `SPARSE_BEACON_S`. It gets every beacon during a fault, and after a request to wake up through the stores: that
+reader may reach no other store.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Reads a server's WAL and timelines, and decides by the rules of `continuity.py` whether it continues the log.
 
 `protect` and `check` both use this module, so they always reach the same decision. If a store or the primary does not
-answer, the fact is unknown and Unavailable is raised: only known facts begin a new part of the log. `snapshot` uses
-the same reading of WAL to compare two servers. Nothing is changed.
+answer, the fact is unknown and Unavailable is raised: only known facts begin a new part of the log. `snapshot` uses the
+same reading of WAL to compare two servers. Nothing is changed.
 
 `part_for_successor` decides about a primary that is another database system than the newest part of the log, as after
 pg_upgrade.

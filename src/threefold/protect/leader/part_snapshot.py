@@ -36,7 +36,7 @@ _MAX_RETRY_S: Final = 300.0
 
 
 class ReportDeps(Protocol):
-    """The fields of `Deployment` (leader_context.py) that the report of a new part needs."""
+    """The fields of `LeaderContext` (leader_context.py) that the report of a new part needs."""
 
     @property
     def stores(self) -> Mapping[str, ObjectStore]:

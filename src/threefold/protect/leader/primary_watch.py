@@ -319,7 +319,7 @@ class CommitLog:
 
 
 class WatchDeps(Protocol):
-    """The fields of the leader's `Deployment` that `PrimaryWatch` needs."""
+    """The fields of the leader's `LeaderContext` that `PrimaryWatch` needs."""
 
     @property
     def clock(self) -> Clock: ...

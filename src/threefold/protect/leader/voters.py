@@ -3,9 +3,9 @@
 It drops a store that lost its data or returned to an older state, fills one that was away, and ends the epoch when
 another store can vote.
 
-A regular comparison of the stores sends no copy that its writer may still be sending (`SecondLook`).
-On a narrow line, the third copy of a pack arrives minutes after the other two. So a large object is copied only if the
-previous comparison has missed it too.
+A regular comparison of the stores sends no copy that its writer may still be sending (`SecondLook`). On a narrow line,
+the third copy of a pack arrives minutes after the other two. So a large object is copied only if the previous
+comparison has missed it too.
 """
 
 from __future__ import annotations

@@ -9,11 +9,11 @@
 
 **Why the stores never confirm for a replaced server.** A successor stores its succession after its fence and before its
 slot 0. Every DRaaS server reads the chain after its own fence and before its own slot 0. Suppose that the successor's
-epoch has begun. A lower epoch is sealed by the successor's fence. The fence of a higher epoch has ended after that
-slot 0 existed, or it would have sealed the slot. So the owner of a higher epoch finds the succession. No clock is used.
+epoch has begun. A lower epoch is sealed by the successor's fence. The fence of a higher epoch has ended after that slot
+0 existed, or it would have sealed the slot. So the owner of a higher epoch finds the succession. No clock is used.
 
-**Why a late succession replaces no production that has confirmed since.** A fence seals slots, but no record that is
-on its way. So a successor announces its succession in its claim. If that epoch has neither begun nor stored its record,
+**Why a late succession replaces no production that has confirmed since.** A fence seals slots, but no record that is on
+its way. So a successor announces its succession in its claim. If that epoch has neither begun nor stored its record,
 the next one takes the record's number itself, before its slot 0. No epoch adds a record after that of a higher epoch.
 
 A clone has the id of its original, so the chain cannot tell the two apart until a person chooses one. Host names are

@@ -1,8 +1,8 @@
 """The server that a snapshot reads: the primary, or a standby.
 
-A server whose backup would lack a tablespace is refused.
-An in-place tablespace is a folder in ``pg_tblspc``, not a link. PostgreSQL 15 lists only the links (xlog.c), and with
-TABLESPACE_MAP it skips the rest of that folder (basebackup.c). Its backup manifest lacks those files too.
+A server whose backup would lack a tablespace is refused. An in-place tablespace is a folder in ``pg_tblspc``, not a
+link. PostgreSQL 15 lists only the links (xlog.c), and with TABLESPACE_MAP it skips the rest of that folder
+(basebackup.c). Its backup manifest lacks those files too.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Turns the files of a base backup into chunks, and uploads those that the vault lacks in packs.
 
-`SnapshotPace` keeps a snapshot within the user's rates, and below the rate at which commits would wait for it.
-Waits between packs keep the user's average. The kernel spreads each pack over time (storage/line).
+`SnapshotPace` keeps a snapshot within the user's rates, and below the rate at which commits would wait for it. Waits
+between packs keep the user's average. The kernel spreads each pack over time (storage/line).
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ class TraceSearch:
 
     traces: Traces | None
     failed: Sequence[str]
-    complete_since: Mapping[str, datetime]  # by store; see `Evidence`
+    complete_since: Mapping[str, datetime]  # by store; see `AttackEvidence`
     erasures: Sequence[datetime]  # when each entry of the CRM's erasure ledger arrived
 
 

@@ -1,9 +1,8 @@
 """Deletes objects that no recovery point needs, in two phases: mark now, delete in a later run after the grace period.
 
 A run first deletes the objects of due marks that are still unneeded, then marks newly unneeded objects. Before it
-deletes anything, it writes a *delete intent* to two stores (vault/delete_intents.py has the
-safety argument) and surveys the stores again. Objects that have become reachable by then are spared. reachability.py
-defines reachability.
+deletes anything, it writes a *delete intent* to two stores (vault/delete_intents.py has the safety argument) and
+surveys the stores again. Objects that have become reachable by then are spared. reachability.py defines reachability.
 
 Objects under a retention lock stay until the lock ends, and so does everything that they reference. Locks are queried
 before the intent is written; the mark of a locked object stays for a later run.

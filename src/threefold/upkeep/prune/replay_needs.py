@@ -3,10 +3,9 @@
 **Segments.** LSNs of different parts (storage/quorum/log_parts.py) are not comparable: a server that was restored to an
 earlier state writes the same LSNs again. So the LSN that snapshots need is tracked for each part separately.
 
-**Documents with the primary's settings.**
-The leader stores one after each reload or restart of the primary. A recovery takes the last one before its target
-(recover/server_settings/recorded_settings.py). So a snapshot needs the document that was in force at its start, and all
-later ones.
+**Documents with the primary's settings.** The leader stores one after each reload or restart of the primary. A recovery
+takes the last one before its target (recover/server_settings/recorded_settings.py). So a snapshot needs the document
+that was in force at its start, and all later ones.
 
 That document is on the snapshot's own timeline, and precedes it by LSN and by time. It therefore precedes every target
 of the snapshot, on every history that continues it. While a snapshot has no such document, all documents of its part of

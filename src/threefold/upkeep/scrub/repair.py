@@ -9,8 +9,8 @@ A damaged copy is replaced in these steps:
 
 If the process stops after step 3, a copy is missing. The next repair or a running `threefold protect` creates it.
 
-An empty slot is no defect if the store has its entry in a short bundle (`BundledCopies`).
-A bundle counts only after it was read and verified. So the entries of a damaged one are repaired in their slots.
+An empty slot is no defect if the store has its entry in a short bundle (`BundledCopies`). A bundle counts only after it
+was read and verified. So the entries of a damaged one are repaired in their slots.
 """
 
 from __future__ import annotations

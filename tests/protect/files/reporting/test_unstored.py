@@ -11,7 +11,7 @@ import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.protect.files.sources.folder_source import FolderSource
-from threefold.protect.files.storing import change_intake, keeper
+from threefold.protect.files.storing import change_intake
 from threefold.protect.files.watching import observer
 from threefold.protect.files.wiring.files_secrets import all_excluded, store_keys, withheld
 from threefold.settings.sections.store_section import Store
@@ -37,7 +37,7 @@ async def test_large_special_and_open_files_are_named_until_they_are_stored(
     os.mkfifo(tmp_path / "pipe")
     async with keeping(stores, tmp_path) as running:
         with (tmp_path / "log").open("ab", buffering=0) as log, monkeypatch.context() as stalled:
-            stalled.setattr(keeper.Backlog, "take", lambda *_: [])
+            stalled.setattr(change_intake.ChangeBacklog, "take", lambda *_: [])
             log.write(b"line")
             for name in ("video", "video 2"):
                 write_files(tmp_path, {name: bytes(100)})

@@ -31,7 +31,7 @@ KEYS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Choices:
-    """What goes into the settings. ``ports``: one for each store, used if it is a `Disk`."""
+    """What goes into the settings. ``ports``: one for each store, used if it is a `DiskStoreChoice`."""
 
     name: str
     login: DatabaseLogin
@@ -78,7 +78,7 @@ def create_stores(
 def store_tables(
     stores: Sequence[RemoteStoreChoice | DiskStoreChoice], ports: Sequence[int]
 ) -> list[dict[str, object]]:
-    """Return the [[store]] tables. ``ports`` has one for each store, which only a `Disk` uses."""
+    """Return the [[store]] tables. ``ports`` has one for each store, which only a `DiskStoreChoice` uses."""
     return [
         each.store.model_dump(exclude_defaults=True) if isinstance(each, RemoteStoreChoice) else _own(each, port)
         for each, port in zip(stores, ports, strict=True)

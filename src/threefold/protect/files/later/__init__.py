@@ -1,5 +1,5 @@
 """Restores a set while the application already uses its folder, for `threefold recover --files-later`.
 
-outline.py reads enough to create the folder, and record.py records what has arrived. bringing.py fetches the files in
-the order of bringing.py, and placing.py moves them to their paths.
+outline.py reads enough to create the folder, and record.py records what has arrived. bringing.py fetches the files, the
+newest first, and placing.py moves them to their paths.
 """

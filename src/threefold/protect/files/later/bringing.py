@@ -1,7 +1,7 @@
 """Restores a set into a folder that the application already uses, the newest files first.
 
-`begin` creates the record (record.py), after which the application and the agent may start. `fill` then takes the
-files in batches, and for each batch does this:
+`begin` creates the record (record.py), after which the application and the agent may start. `fill` then takes the files
+in batches, and for each batch does this:
 
 1. It restores the files into a private staging folder in the set's root, and writes them to the disk.
 2. It reads what the agent has stored since. A path that the application has written is given up, even if the

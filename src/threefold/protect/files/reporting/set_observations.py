@@ -1,8 +1,8 @@
 """What an agent has observed about a set, and which problems it reports for that. Pure.
 
-`BusyFiles` recognises the files that change all the time, such as logs and caches.
-Each change makes the agent read the whole file, and the next commit waits for that. So a large *log*, a file to which
-a few lines are appended again and again, is *deferred*: it is stored in the background, like a file that stays open.
+`BusyFiles` recognises the files that change all the time, such as logs and caches. Each change makes the agent read the
+whole file, and the next commit waits for that. So a large *log*, a file to which a few lines are appended again and
+again, is *deferred*: it is stored in the background, like a file that stays open.
 
 Commits keep waiting for every other busy file. A small one costs little. One that is rewritten or replaced may be a
 cache, but the agent cannot tell that from a document that is saved often, whose commit needs it.

@@ -40,7 +40,7 @@ class RestorePiece(NamedTuple):
     """One chunk that a restore has to write: the chunk ``name``, at ``start`` of a file of ``length`` bytes.
 
     ``pieces`` is the number of chunks that the file lacks. ``placing`` is a `Placing`, and the fields after it are the
-    file's `Attributes`.
+    file's `TargetAttributes`.
     """
 
     path: bytes

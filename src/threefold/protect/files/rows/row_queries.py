@@ -3,9 +3,9 @@
 A query holds a lock for which a migration would wait, and every commit on that table behind it. So the paths go to a
 temporary file before they are looked up, each statement has a time limit, and the query ends when a session waits.
 
-`databases_of` finds the databases in which a set's query runs (protect/applications/database_pattern.py).
-A pattern also matches the databases of other applications. They are told apart by the catalogue, because a failing
-query would write an error to the primary's log at each lookup.
+`databases_of` finds the databases in which a set's query runs (protect/applications/database_pattern.py). A pattern
+also matches the databases of other applications. They are told apart by the catalogue, because a failing query would
+write an error to the primary's log at each lookup.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The objects under a prefix of a bucket as a `Source`: S3, Google Cloud Storage or Azure Blob Storage.
+"""The objects under a prefix of a bucket as a `FileSource`: S3, Google Cloud Storage or Azure Blob Storage.
 
 A scan lists the whole prefix before it returns the first path, so a listing that fails deletes nothing. An object is
 absent only if the provider says so (storage/stores/failures.py).
@@ -90,7 +90,7 @@ class BucketListing(Scratch):
         return [(row[0].replace(b"\0", b"/"), file_stat(*row[1:4])) for row in rows]
 
     def walk(self) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """Yield the whole listing as `Source.walk` does for the root, with the folders that the keys imply.
+        """Yield the whole listing as `FileSource.walk` does for the root, with the folders that the keys imply.
 
         An object with content that has the name of a folder is reported as an error.
         """
@@ -148,7 +148,7 @@ class BucketSource:
         self._threads = ThreadPoolExecutor(_READ_AHEAD, "bucket")
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """Yield the path with its status, and with ``deep`` everything below it, as `Source.walk` describes.
+        """Yield the path with its status, and with ``deep`` everything below it, as `FileSource.walk` describes.
 
         Only a walk of the whole set lists the bucket. Other walks use that listing.
         """
@@ -162,7 +162,7 @@ class BucketSource:
 
     @contextmanager
     def open(self, path: bytes) -> Iterator[Opened | None]:
-        """Open an object or a folder for reading, as `Source.open` describes.
+        """Open an object or a folder for reading, as `FileSource.open` describes.
 
         A path that the listing lacks is requested too, because the listing may be incomplete.
         """

@@ -1,4 +1,4 @@
-"""A folder or one file of this host as a `Source`. Only a link at the root, and those of `follow`, are followed.
+"""A folder or one file of this host as a `FileSource`. Only a link at the root, and those of `follow`, are followed.
 
 `OutwardLinks` finds the symbolic links that lead out of a set. The stores have such a link, but not the files behind
 it.
@@ -260,7 +260,7 @@ class FolderSource:
         return is_new
 
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
-        """Yield the path with its status, and with ``deep`` everything below it, as `Source.walk` describes."""
+        """Yield the path with its status, and with ``deep`` everything below it, as `FileSource.walk` describes."""
         if not deep:
             return cast("Iterator[tuple[bytes, Stat | OSError]]", self._walk(path, deep=False))
         return chain.from_iterable(
@@ -327,7 +327,7 @@ class FolderSource:
 
     @contextmanager
     def open(self, path: bytes) -> Iterator[Opened | None]:
-        """Open a path for reading, as `Source.open` describes. An excluded or special path counts as absent."""
+        """Open a path for reading, as `FileSource.open` describes. An excluded or special path counts as absent."""
         descriptor = None
         try:
             descriptor, opened = self._open(path)

@@ -10,21 +10,18 @@ same volume, which a deployment may have put there, and where a new identity is 
 fail-over, and in a set whose journal has no identities yet. Where a file system has no usable identity, all have to be
 missing.
 
-The files that an unfinished restore has yet to bring are neither deleted nor a reason for a hold (absent_files.py).
-
-**Awaited files** are those that a restore has yet to bring into the set (later/record.py).
-Such a file is *awaited*: it is missing, but not deleted, and so stays the current version in the stores. A second
-recovery gives it, and prune keeps it. A path stops being awaited when the restore has placed it, or when the agent has
-stored a version that the application wrote there. From then on, a missing file is a deleted one.
+A file that an unfinished restore has yet to bring (later/record.py) is *awaited*, and is no reason for a hold. It is
+missing, but not deleted, and so stays the current version in the stores. A second recovery gives it, and prune keeps
+it. A path stops being awaited when the restore has placed it, or when the agent has stored a version that the
+application wrote there. From then on, a missing file is a deleted one.
 
 A placed file that is still as the restore left it has its content in the stores already. The agent reads it only after
 the restore has ended, so that commits wait only for the application's own changes.
 
-**An identity** recognises a folder or a file across restarts of the machine (statfs(2), statx(2)).
-The number of a device can change with each start. An inode number alone is not enough either: the roots of all file
-systems of one type have the same, and a new folder can get that of a deleted one. So an identity has the inode number
-and the time of the creation. Where that time lacks nanoseconds, it also has the id of the file system, which can change
-with the device.
+An *identity* recognises a folder or a file across restarts of the machine (statfs(2), statx(2)). The number of a device
+can change with each start. An inode number alone is not enough either: the roots of all file systems of one type have
+the same, and a new folder can get that of a deleted one. So an identity has the inode number and the time of the
+creation. Where that time lacks nanoseconds, it also has the id of the file system, which can change with the device.
 """
 
 from __future__ import annotations

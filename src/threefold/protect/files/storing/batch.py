@@ -1,9 +1,9 @@
 """Reads changed paths into the versions and chunks of one entry.
 
-`time_of_change` gives a new version its time.
-The kernel's event dates a change. A scan only shows that the path has changed since the agent last knew it, so the
-change has an interval. Its time is then an estimate within that interval, by which a recovery chooses. A file's ctime
-is no proof of its time at a path: it stays the same when its folder is moved, or its volume is mounted.
+`time_of_change` gives a new version its time. The kernel's event dates a change. A scan only shows that the path has
+changed since the agent last knew it, so the change has an interval. Its time is then an estimate within that interval,
+by which a recovery chooses. A file's ctime is no proof of its time at a path: it stays the same when its folder is
+moved, or its volume is mounted.
 """
 
 from __future__ import annotations
@@ -222,7 +222,7 @@ class Batch:
         return version.data.startswith(names) and self.reading.namer.is_named(rest, version.data[len(names) :])
 
     def _times_above(self, change: PathChange) -> FolderTimes:
-        """Return the ctime and the mtime of each folder above a path, from which batch.py estimates a change's time.
+        """Return the ctime and the mtime of each folder above a path, from which a change's time is estimated.
 
         The result is empty unless the change is in a folder, was not watched, and has an earliest possible time.
         """

@@ -4,9 +4,9 @@ Up to three batches are read at the same time, one for each `Lane`, and any of t
 must not replace a newer version, nor name a chunk that prune may delete. So each entry tells the open batches what it
 has changed, and `JournalRecorder.append` drops the reads that were overtaken, which are then repeated.
 
-A new branch does not inherit from the lines that a clone has written (`foreign_lines`).
-A clone has the timeline and the recoveries of its original. If it leads a part of the log, and the original then leads
-the next one, only the folder shows which earlier line is the original's: it has files exactly as that line stored them.
+A new branch does not inherit from the lines that a clone has written (`foreign_lines`). A clone has the timeline and
+the recoveries of its original. If it leads a part of the log, and the original then leads the next one, only the folder
+shows which earlier line is the original's: it has files exactly as that line stored them.
 """
 
 from __future__ import annotations

@@ -7,8 +7,8 @@ its new parent, and the scan that follows adds it to the table.
 Writes have a queue of their own, which does not wake the agent. The kernel merges a process's writes to a file while
 they are queued, so a database on the same disk costs a few events for each commit.
 
-Python has neither fanotify(7) nor name_to_handle_at(2), so this module calls them itself. These calls raise OSError.
-An event names a folder by its file handle, and an entry of that folder. This needs Linux 5.9. A mark on a whole file
+Python has neither fanotify(7) nor name_to_handle_at(2), so this module calls them itself. These calls raise OSError. An
+event names a folder by its file handle, and an entry of that folder. This needs Linux 5.9. A mark on a whole file
 system needs CAP_SYS_ADMIN in the host's user namespace.
 """
 

@@ -1,8 +1,7 @@
 """Gives out the inotify watches of a set, and chooses among its folders when the kernel has too few.
 
-Each folder gets a watch.
-Applications add files in new folders, and add those near the root. Zammad, for example, creates five or six levels for
-each attachment. So the newest folders keep their watch, then the shallow ones.
+Each folder gets a watch. Applications add files in new folders, and add those near the root. Zammad, for example,
+creates five or six levels for each attachment. So the newest folders keep their watch, then the shallow ones.
 
 Single files get one if their writes may not reach the watch of their folder (event_watch.py says which).
 """

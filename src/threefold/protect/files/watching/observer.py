@@ -45,10 +45,10 @@ _DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
 class ProtectedSet:
     """A set as the agent gets it from the settings: where its files are read, where they are stored, and how.
 
-    ``location`` is its path or URL for messages. With ``waits``, the source is a `Folder` that is watched, and commits
-    wait for its files. Otherwise it is scanned every ``scan_s``. ``store_all`` uploads every file again at the start,
-    because the stores have lost content. ``gate`` says whether a newer format may be written. ``accept`` is the setting
-    that lists the accepted gaps. ``rows`` has the query that names the files of the rows, if there is one.
+    ``location`` is its path or URL for messages. With ``waits``, the source is a `FolderSource` that is watched, and
+    commits wait for its files. Otherwise it is scanned every ``scan_s``. ``store_all`` uploads every file again at the
+    start, because the stores have lost content. ``gate`` says whether a newer format may be written. ``accept`` is the
+    setting that lists the accepted gaps. ``rows`` has the query that names the files of the rows, if there is one.
     With ``heals``, content that all stores have lost is sent again (healer.py).
     """
 
