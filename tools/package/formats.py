@@ -10,7 +10,7 @@ from tools.package.stages import GLIBC_TEXT, HERE, ROOT, run
 from tools.package.tree import LINKS
 
 _INSTALLATION = runpy.run_path(str(ROOT / "src/threefold/kernel/installation.py"))  # the build installs no Threefold
-_KIND = _INSTALLATION["Kind"]
+_KIND = _INSTALLATION["InstallationKind"]
 _HOME: Path = _INSTALLATION["DEBIAN_HOME"]
 
 
