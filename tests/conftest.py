@@ -98,7 +98,7 @@ forked.install()
 def _free_line() -> None:
     """A process remembers its line's delay and rate for a while, which must not lengthen the next test's limits."""
     if module := sys.modules.get("threefold.storage.stores.connection_observer"):
-        vars(module.CONNECTIONS).update(vars(module.Connections()))
+        vars(module.CONNECTIONS).update(vars(module.ConnectionObserver()))
     if module := sys.modules.get("threefold.storage.stores.downlink"):
         vars(module.DOWNLINK).update(vars(module.Downlink()))
 
