@@ -11,15 +11,15 @@ joins these lists, and passes them to dispatch.py, which routes requests, and to
 document.
 
 A request arrives in dispatch.py, which finds its operation and checks the permission. request_parsing.py validates the
-ids, the query and the JSON body. Then the handler runs: it reads an uploaded file with request_parsing.py, compares
-ETags with preconditions.py, and builds its response with replies.py. models.py generates the pydantic models of
-records, models.py those of pages and bulk requests, and params.py has the shared query parameters.
+ids, the query and the JSON body, and reads uploaded files. Then the handler runs: it compares ETags with
+preconditions.py and builds its response with replies.py. models.py generates the pydantic models of records, pages and
+bulk requests, and params.py has the shared query parameters.
 
 The other modules hold the handlers of one subject each:
 
 - bulk_operations.py and batch_operations.py change many records together, merge_operations.py merges duplicates, and
   erasure_operations.py erases a person.
-- case_operations.py and case_operations.py work on cases, and attachment_operations.py on the files of records.
+- case_operations.py works on cases, and attachment_operations.py on the files of records.
 - import_operations.py, export_operations.py and webhook_operations.py exchange data with other programs.
 - about_operations.py has the user's identity, the search and the feed of changes.
 - settings_operations.py has the settings of the whole CRM, and intake_operations.py the deferred requests and the

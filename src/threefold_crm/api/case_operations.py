@@ -93,7 +93,7 @@ def _shown(model: type[ResponseModel], row: Row) -> Row:
 
 
 def _mail_operations_of(kind: RecordType) -> list[Operation]:
-    """Return the e-mail operations of one type of case. case_operations.py lists them with its own."""
+    """Return the e-mail operations of one type of case."""
 
     @operation(
         "GET",

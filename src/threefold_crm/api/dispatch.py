@@ -31,11 +31,11 @@ _HINT: Final = f"see {PREFIX}/openapi.json"
 
 
 @dataclass(slots=True)
-class Node:
+class PathNode:
     """A node of the path tree. ``any``: the child for a path parameter."""
 
-    literal: dict[str, Node] = field(default_factory=dict)
-    any: Node | None = None
+    literal: dict[str, PathNode] = field(default_factory=dict)
+    any: PathNode | None = None
     methods: dict[str, Operation] = field(default_factory=dict)
 
 
@@ -43,7 +43,7 @@ class Dispatch:
     """The ASGI application for /api/v1. It raises errors; the outer application converts them to problem documents."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
-        self._root: Final = Node()
+        self._root: Final = PathNode()
         for operation in operations:
             self._add(operation)
 
@@ -52,10 +52,10 @@ class Dispatch:
         node = self._root
         for segment in operation.path.strip("/").split("/"):
             if segment.startswith("{"):
-                node.any = node.any or Node()
+                node.any = node.any or PathNode()
                 node = node.any
             else:
-                node = node.literal.setdefault(segment, Node())
+                node = node.literal.setdefault(segment, PathNode())
         if operation.method in node.methods:
             raise ValueError(f"duplicate operation: {operation.method} {operation.path}")
         node.methods[operation.method] = operation

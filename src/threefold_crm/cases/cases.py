@@ -1,6 +1,6 @@
 """Operations on cases: open, answer, assign, watch and rate them, and list the queue.
 
-record_operations.py updates the service-level clocks with each change (case_clocks.py). A case belongs to one customer,
+records/service.py updates the service-level clocks with each change (case_clocks.py). A case belongs to one customer,
 who can read and answer only their own cases. Two cases can be merged only if they belong to the same customer.
 
 Employees also see the recipients of a case's answers and the state of their e-mails, and change its Cc.

@@ -1,8 +1,7 @@
 """Updates the status and the service-level clocks of a case when a record is created or changed.
 
-record_operations.py calls these functions before and after each write, so that every change updates the clocks,
-including the API's PATCH and bulk edits. Invariant: one statement writes a status together with its effect on the
-clocks.
+records/service.py calls these functions before and after each write, so that every change updates the clocks, including
+the API's PATCH and bulk edits. Invariant: one statement writes a status together with its effect on the clocks.
 """
 
 from __future__ import annotations

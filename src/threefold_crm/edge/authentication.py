@@ -11,7 +11,7 @@ again, and recognizes its own id in the proof's row.
 The connection commits asynchronously, so that a read does not wait for two stores. Replayed changes are rejected
 nevertheless, also after a fail-over: the proof is committed *before* the request begins to work, so it precedes the
 request's change in the WAL. A fail-over preserves a prefix of the WAL, so a surviving change implies a surviving proof.
-Proofs that a fail-over loses are spent again by each process that accepted them (authentication.py).
+Proofs that a fail-over loses are spent again by each process that accepted them (`ProofLedger`).
 
 One case remains: a read may be replayed within `SKEW` if the process that accepted it has died or has not reached the
 new server yet. A deferred request is protected by its name, which contains its proof's id or its key

@@ -4,7 +4,7 @@ The records and the times of their changes remain, but without the person's data
 from the contents of the data log (the hashes stay, so the log can still be verified), from the undo data of merges and
 bulk changes, from files and e-mails, and from saved views that mention the person. The erasure ledger is written before
 the database commits (erasure_ledger.py). After a recovery, `replay` runs the erasures of the ledger again.
-other_records.py handles the records of others that name the person, and erasure.py their stored e-mails.
+other_records.py handles the records of others that name the person.
 
 The person is also removed from the stored sources of other people's e-mail. A source is encoded, so a name cannot be
 replaced in it. The source of a filed message is deleted; its text and files stay. A message that is set aside has no
@@ -301,7 +301,7 @@ _CC: Final = """
 """
 _LISTS: Final = "DELETE FROM crm.accepted_lists WHERE name = ANY(%(words)s)"
 # The row stays, because its fingerprint prevents that the message is filed again. An employee's message that was set
-# aside can be the only copy of another customer's message, so erasure.py decides on it.
+# aside can be the only copy of another customer's message, so `only_of_person` decides on it.
 _INCOMING_MAIL: Final = """
     UPDATE crm.incoming_mail SET outcome = 'erased', category = '', reason = '', sender = '', sender_name = '',
         subject = '', preview = '', quoted = '', warning = '', raw = NULL, mailer = '', reply_to = NULL, cc = '{}',

@@ -224,7 +224,7 @@ def meaning(kind: str, name: str, source: str = "") -> Meaning | None:
     bare = re.sub(r"(?:\s*[(\[][^()\[\]]*[)\]]|(?:\s+in)?[\s_]+(?:[A-Z]{3}|[€$£]))$", "", short)  # "Price (EUR)"
     known = _meanings(kind)
     found = known.get(folded(name)) or known.get(folded(short))
-    if found is None and (technical := re.search(r" \{(\w+)\}$", name)):  # see file_reading.py
+    if found is None and (technical := re.search(r" \{(\w+)\}$", name)):  # see file_reading.workbook_rows
         return meaning(kind, technical[1])
     if found is None and kind == "contacts" and (opt_out := consent_words.plain_opt_out(name)):
         found = Meaning(opt_out)

@@ -1,7 +1,6 @@
 """Reads a CSV file row by row, in memory that does not depend on its size: its encoding, delimiter, header and rows.
 
-Rows are numbered as in a spreadsheet: a row with line breaks in a cell is one row. This module reads only the file that
-it is given. Pure.
+Rows are numbered as in a spreadsheet: a row with line breaks in a cell is one row. Pure.
 
 `detect_encoding` finds the encoding. The order of evidence: a byte order mark, the zero bytes of UTF-16, the caller's
 choice, valid UTF-8, and last the code page in which the words use the letters of one language. A file that fits none is

@@ -106,7 +106,7 @@ def source_of(header: Sequence[str]) -> str:
 
 def meaning(name: str) -> tuple[str, int]:
     """The field of a column name, and its rank among the names of that field."""
-    if technical := re.fullmatch(r"(.+) \{(\w+)\}", name):  # see file_reading.py
+    if technical := re.fullmatch(r"(.+) \{(\w+)\}", name):  # see file_reading.workbook_rows
         return max(map(meaning, technical.groups()), key=lambda each: bool(each[0]))
     name = re.sub(r"\((?:UTC|GMT|Contact|Customer)\)| UTC$|[ _]\d\d?$", "", name)
     word = folded(re.sub(r"^(.+) - \1$", r"\1", name))  # GLPI: "Requester - Requester"

@@ -1,8 +1,8 @@
 """Decides what each value of a column means, and about which columns an import must ask the user. Pure.
 
 This concerns the consent of contacts, the status and priority of tickets, and the stage and outcome of deals. A meaning
-comes from the user's answer, from the remembered answer of an earlier import, or from a suggestion (value_questions.py,
-foreign_words.py, foreign_words.py). The page has the user confirm every column that may be about consent. The API
+comes from the user's answer, from the remembered answer of an earlier import, or from a suggestion
+(`consent_suggestions`, foreign_words.py). The page has the user confirm every column that may be about consent. The API
 accepts clear suggestions, and asks about the rest.
 
 `doubt_about` decides whether a column of contacts may be about consent, and `consent_suggestions` suggests a meaning

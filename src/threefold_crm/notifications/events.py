@@ -1,7 +1,7 @@
 """Decides which changes of records are events, and whom they concern.
 
-record_operations.py calls these functions after each write, so they cover the pages, the API and incoming e-mail alike.
-A case concerns its assignee and its watchers. Without an assignee, a customer's message also concerns the last employee
+records/service.py calls these functions after each write, so they cover the pages, the API and incoming e-mail alike. A
+case concerns its assignee and its watchers. Without an assignee, a customer's message also concerns the last employee
 who answered.
 
 A text mentions a colleague with @Name. Case, accents and the amount of white space do not matter. The longest full name

@@ -4,7 +4,7 @@
 stores are opened anew for each use. Erasures are rare, and so they follow a new key or a replaced store.
 
 A ledger that cannot be read is unknown, and never empty. Yet a CRM must be able to restart while two stores are away.
-So only a database that was recovered since it last had the whole ledger (ledger_wiring.py) needs the stores to start.
+So only a database that was recovered since it last had the whole ledger needs the stores to start.
 
 A mark in the database says on which timeline it has had the whole ledger. Every recovery begins a new timeline, and so
 makes the mark invalid. Each system identifier has its own mark. So a dump or a partial recovery, which has a new
