@@ -8,7 +8,7 @@ from io import BytesIO
 import pytest
 from pypdf import PdfReader
 
-from threefold.ui.printing import typesetter as bidi
+from threefold.ui.printing import typesetter as typesetting
 from threefold.ui.printing.document import (
     Block,
     Document,
@@ -105,7 +105,7 @@ def test_polish_cyrillic_and_greek_are_printed() -> None:
 
 
 @needs_dejavu
-@pytest.mark.skipif(bidi.visual_order("ب", right_to_left=True) is None, reason="needs libfribidi0")
+@pytest.mark.skipif(typesetting.visual_order("ب", right_to_left=True) is None, reason="needs libfribidi0")
 def test_arabic_is_joined_and_written_from_the_right() -> None:
     typesetter = Typesetter(system_fonts())
     line = lay_out(_document(Paragraph("بيت 12")), typesetter)[0].lines[3][2]
@@ -119,5 +119,5 @@ def test_characters_without_a_font_are_named_and_announced() -> None:
 
 
 def test_arabic_without_fribidi_is_announced(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bidi, "_fribidi", lambda: None)
+    monkeypatch.setattr(typesetting, "_fribidi", lambda: None)
     assert "joined or ordered wrongly" in _pages(_document(Paragraph("بيت")))[0]

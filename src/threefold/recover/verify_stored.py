@@ -35,8 +35,7 @@ from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Immediate
-from threefold.storage.files import set_keys
-from threefold.storage.files import set_objects as objects
+from threefold.storage.files import set_keys, set_objects
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.file_version import decode
 from threefold.storage.files.journal_reader import JournalSlot
@@ -480,7 +479,7 @@ class _Check:
                 self._bad_copy(name, key, _UNKNOWN if isinstance(body, Unknown) else _MISSING)
                 continue
             try:
-                await asyncio.to_thread(objects.check_object, key, body, self._stores.keyring)
+                await asyncio.to_thread(set_objects.check_object, key, body, self._stores.keyring)
                 self._found.bytes_read += len(body)
                 intact = True
             except Damaged:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import open_object
-from threefold.storage.files import set_objects as file_objects
+from threefold.storage.files import set_objects
 from threefold.storage.kinds import LASTING_BEACONS, kind_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.documents import open_document
@@ -30,7 +30,7 @@ def verify_object(
     elif kind.prefix in {manifest.PREFIX, pack.PREFIX}:
         check_object(key, body, keyring)
     elif kind.prefix == object_keys.FILES:
-        file_objects.check_object(key, body, keyring)
+        set_objects.check_object(key, body, keyring)
     elif kind.prefix == object_keys.DOCUMENTS:
         open_document(key, keyring, body)
     elif kind.prefix == delete_intents.PREFIX:

@@ -11,7 +11,6 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.waiting import until
 from threefold.cli.source import run as source
-from threefold.cli.source import run as source_view
 from threefold.features.managed_database.assessment import CopyCondition
 from threefold.features.managed_database.copy_facts import CopyFacts
 from threefold.features.managed_database.source_follower import CopyPromoted
@@ -51,6 +50,6 @@ async def test_a_pooler_is_refused_only_if_it_shares_sessions() -> None:
 def test_the_status_prints_a_hint_once_after_its_reasons() -> None:
     hints = {"stopped": "see the log", "behind": "wait", "differs": "see the log"}
     faults = tuple(Finding("source", Severity.CRITICAL, text, hint) for text, hint in hints.items())
-    lines = source_view._status_lines(Mock(system="shop"), CopyCondition(CopyFacts(), faults))
+    lines = source._status_lines(Mock(system="shop"), CopyCondition(CopyFacts(), faults))
     shown = [str(line).replace("[bold]hint:[/]", "").strip() for line in lines[1:]]
     assert shown == ["stopped", "differs", "see the log", "behind", "wait"]

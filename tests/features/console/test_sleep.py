@@ -22,7 +22,7 @@ from threefold.host.init.create import create_home, random_ports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.file_lock import is_locked
 
-_SLEEPY = "from threefold.cli import main; from threefold.cli.console import sleep; sleep.UNVISITED_S = 0; main.run()"
+_SLEEPY = "from threefold.cli import main; from threefold.cli.console import run; run.UNVISITED_S = 0; main.run()"
 
 
 class _Seconds(SystemClock):

@@ -274,9 +274,9 @@ def test_first_failures_and_the_owner_are_not_delayed(launch: Launch, tmp_path: 
     script = tmp_path / "endless.py"
     script.write_text(
         "from tests.support.storage import server_process\n"
-        "from threefold.storage.server import app, throttle\n"
-        "throttle.HOLD_FIRST_S = throttle.HOLD_MAX_S = throttle.EXPIRY_S = 3600\n"
-        "app.HELD_MAX = 1\n"
+        "from threefold.storage.server import s3_api\n"
+        "s3_api.HOLD_FIRST_S = s3_api.HOLD_MAX_S = s3_api.EXPIRY_S = 3600\n"
+        "s3_api.HELD_MAX = 1\n"
         "server_process.main()\n"
     )
     server = launch(script=str(script))

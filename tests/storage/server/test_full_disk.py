@@ -13,7 +13,7 @@ from tests.support.postgres.cluster import small_disk
 from tests.support.storage.server_process import BUCKET, KEY, SECRET, StorageProcess
 from tests.support.storage.stored_data import T0
 from tests.support.waiting import Polls
-from threefold.storage.files import set_keys as file_keys
+from threefold.storage.files import set_keys
 from threefold.storage.stores.open_store import StoreConfig, open_store
 from threefold.storage.stores.reserve import ask_room, keep_reserves
 from threefold.storage.stores.store import CreateResult, Full, ObjectStore, list_keys
@@ -50,10 +50,10 @@ async def test_a_full_disk_takes_an_intent_and_deletes(free: int, intent_bytes: 
         assert (await ask_room(store)).used == 5 * MIB
         await leave_free(store, disk, free)
         assert isinstance(await store.create("log/1/1", b"entry"), Full)
-        for writer in (file_keys.BY_RUN, file_keys.BY_MANIFEST):
-            key = file_keys.pack_key("set", file_keys.new_pack_id(writer, 1, 0, "0" * 24))
+        for writer in (set_keys.BY_RUN, set_keys.BY_MANIFEST):
+            key = set_keys.pack_key("set", set_keys.new_pack_id(writer, 1, 0, "0" * 24))
             is_taken = await store.create(key, b"") is CreateResult.CREATED
-            assert is_taken == (free > 0 and writer == file_keys.BY_MANIFEST)
+            assert is_taken == (free > 0 and writer == set_keys.BY_MANIFEST)
         assert await store.create(INTENT, bytes(intent_bytes)) is CreateResult.CREATED
         assert await store.delete(["packs/old", INTENT]) is None
         assert shutil.disk_usage(disk).free == free + 5 * MIB

@@ -11,7 +11,6 @@ import pytest
 from tests.support.postgres.cluster import binaries
 from threefold.cli.shared.terminal import Terminal
 from threefold.cli.upgrade import run as upgrade
-from threefold.cli.upgrade import run as upgrade_view
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
@@ -130,7 +129,7 @@ def test_a_newer_process_asks_to_upgrade_this_host() -> None:
 
 
 def test_the_report_has_the_steps_in_order(capsys: pytest.CaptureFixture[str]) -> None:
-    for part in upgrade_view._check_lines(replace(IDLE, processes=EARLIER), 18, {15: "15.4", 18: None}):
+    for part in upgrade._check_lines(replace(IDLE, processes=EARLIER), 18, {15: "15.4", 18: None}):
         Terminal(width=80).print(part)
     text = capsys.readouterr().out
     expected = ["Restart sentinel-office", "Restart agent-eu", "Restart leader", "forget earlier-builds"]
@@ -159,7 +158,7 @@ def test_the_new_copy_is_a_remaining_step_after_finish() -> None:
     seen = replace(READY, notice=upgrade_rules.finish(READY), has_source=True, copy_ended=True)
     commands = [each.command for each in postgresql_steps(seen, 0)]
     assert commands == ["threefold source init --again", "threefold source run"]
-    assert "Remaining steps:" in list(upgrade_view._check_lines(seen, 0, {}))
+    assert "Remaining steps:" in list(upgrade._check_lines(seen, 0, {}))
     assert "source" not in str(postgresql_steps(replace(seen, copy_ended=False), 0))
 
 

@@ -13,11 +13,10 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.recover import protection_steps as managed
 from threefold.cli.recover.boot import Boot, present_boot, start_of_copy
 from threefold.cli.recover.client_access import why_closed
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.recover.protection_steps import protection_steps
+from threefold.cli.recover.protection_steps import managed_steps, protection_steps
 from threefold.cli.recover.recovered_files import FilesOutcome, Report
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.terminal import Terminal
@@ -257,7 +256,7 @@ def _next_steps(
         steps += boot.steps()
     if not recovery.connections.isolated:
         steps += _successor_steps(given, recovery, files, superuser)
-    steps += managed.managed_steps(recovery, given.settings, as_method=given.datadir is not None)
+    steps += managed_steps(recovery, given.settings, as_method=given.datadir is not None)
     if has_source(given.settings, given.config):
         port = given.port if given.start else None
         steps.append(
@@ -274,7 +273,7 @@ def _with_service(step: str) -> str:
 
 
 def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome, superuser: str) -> list[str]:
-    """List the steps that protect a successor. For the database of a cluster manager, protection_steps.py has them."""
+    """List the steps that protect a successor. For the database of a cluster manager, `managed_steps` has them."""
     if (recovery.manager or not recovery.server) and not given.settings.system.as_of:
         return files.next_steps(given.settings, superuser, managed=bool(recovery.manager))
     return protection_steps(given.settings, given.config, files, superuser)

@@ -19,8 +19,15 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.notes import InResult
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
-from threefold.postgres import collations as text_indexes
-from threefold.postgres.collations import PREPARE, oid_array
+from threefold.postgres.collations import (
+    PREPARE,
+    affected_indexes,
+    affected_partitions,
+    close_databases,
+    mark_invalid,
+    oid_array,
+    record_versions,
+)
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.protect.snapshot.database_needs import DATABASES, CollationReader, listed_needs, with_contents
@@ -108,7 +115,7 @@ class IndexRebuild:
         # Unusable databases are closed last. After an error, the user may install the locale, and the next attempt
         # would not open a closed database again.
         if unusable := [each.name for each in self.faults if each.kind == "database"]:
-            await self._single.run(next(iter(usable)), [*PREPARE, text_indexes.close_databases(unusable)])
+            await self._single.run(next(iter(usable)), [*PREPARE, close_databases(unusable)])
         for sentence in self.outcome():
             self.progress.note(InResult(sentence))
 
@@ -216,7 +223,7 @@ class IndexRebuild:
         ]
         # After a fault, the old version stays, so that PostgreSQL goes on warning.
         if renewed and all(each.database != database for each in self.faults):
-            await self._single.run(database, [*PREPARE, *text_indexes.record_versions(oid_array(renewed))])
+            await self._single.run(database, [*PREPARE, *record_versions(oid_array(renewed))])
 
     async def _rebuild(self, database: str, resorted: str, changed: str) -> None:
         """Rebuild the affected indexes of a database in batches, and record the partitions that have misplaced rows.
@@ -224,7 +231,7 @@ class IndexRebuild:
         ``changed`` is an SQL array of the OIDs of all changed collations, and ``resorted`` of those whose sort order
         has changed.
         """
-        query = text_indexes.affected_indexes(resorted, changed, other_processor=self.machine.other_processor)
+        query = affected_indexes(resorted, changed, other_processor=self.machine.other_processor)
         indexes = await self._rows(database, query)
         total = sum(each["size"] for each in indexes)
         if indexes:
@@ -233,7 +240,7 @@ class IndexRebuild:
         for batch in _batches(indexes):
             await self._rebuild_batch(database, {each["oid"]: each["name"] for each in batch})
             self.progress.advance(sum(each["size"] for each in batch))
-        for row in await self._single.run(database, PREPARE, text_indexes.affected_partitions(changed)):
+        for row in await self._single.run(database, PREPARE, affected_partitions(changed)):
             self._add_fault(database, "partition", row["name"], row)
 
     async def _rebuild_batch(self, database: str, names: Mapping[int, str]) -> None:
@@ -250,7 +257,7 @@ class IndexRebuild:
             else:
                 self.rebuilt.setdefault(database, []).append(names[row["index"]])
         if failed and self.open_anyway:
-            await self._single.run(database, [*PREPARE, text_indexes.mark_invalid(oid_array(failed))])
+            await self._single.run(database, [*PREPARE, mark_invalid(oid_array(failed))])
 
     def _add_fault(self, database: str, kind: str, name: str, row: Row) -> None:
         """Record the fault that a result row describes, with its example values only if they may be shown."""

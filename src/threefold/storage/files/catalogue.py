@@ -21,8 +21,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMaste
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
-from threefold.storage.files import set_keys
-from threefold.storage.files import set_objects as objects
+from threefold.storage.files import set_keys, set_objects
 from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree
 from threefold.storage.files.file_version import Version, decode, microseconds, split, time_of
 from threefold.storage.files.journal_reader import WINDOW, JournalSlot, RewoundError, copies_of, read_journal
@@ -160,7 +159,7 @@ class Catalogue:
         if _is_before(moment, began):
             return f"the files of {name} are protected only since {iso(time_of(began))}"
         state = next(self.summary.completeness[line] for line in lines if line in self.summary.completeness)
-        if state.pending == objects.NEVER_SCANNED:
+        if state.pending == set_objects.NEVER_SCANNED:
             return f"the first copy of {name} was not finished"
         if state.pending and (state.up_to < moment.end):
             return f"{words.plural(state.pending, 'changed file')} of {name} had not been stored yet"
@@ -201,7 +200,7 @@ class Catalogue:
         rows = self.table.query("SELECT container, offset, stored, size FROM chunks WHERE name = ?", name)
         if not rows:
             raise NotFound(f"the stores have lost a chunk of {self.stores.name}")
-        return objects.place_of(self.containers, *rows[0])
+        return set_objects.place_of(self.containers, *rows[0])
 
     def places(self, names: Sequence[bytes]) -> dict[bytes, ChunkPlace]:
         """Return where each of these chunks is stored, by name. Chunks that the stores have lost are left out."""
@@ -209,7 +208,7 @@ class Catalogue:
         for first in range(0, len(names), _NAMES_AT_ONCE):
             wanted = names[first : first + _NAMES_AT_ONCE]
             rows = self.table.query(_PLACES, *wanted, *[None] * (_NAMES_AT_ONCE - len(wanted)))
-            found |= {row[0]: objects.place_of(self.containers, *row[1:]) for row in rows}
+            found |= {row[0]: set_objects.place_of(self.containers, *row[1:]) for row in rows}
         return found
 
     def objects(self) -> dict[str, int]:
@@ -285,7 +284,7 @@ class Catalogue:
             with suppress(Damaged, Unavailable):
                 # The listing avoids a long wait for a lost pack while a store is away.
                 listed = await self.stores.listed(set_keys.prefix(set_keys.PACKS, self.stores.name))
-                for old in (await self.stores.copies(key, objects.decode_manifest))[:1]:
+                for old in (await self.stores.copies(key, set_objects.decode_manifest))[:1]:
                     packs = {old.containers[row[1]].key for row in (*old.version_pieces, *old.chunk_pieces)}
                     if packs <= listed and await self._is_whole(old):
                         found[key] = old
@@ -309,7 +308,7 @@ class Catalogue:
             await asyncio.to_thread(self.table.add, piece)
         chunk_pieces = manifest.chunk_pieces if self._chunks else ()
         async for piece in self._read_pieces(manifest, chunk_pieces):
-            rows = objects.unpack_rows(piece)
+            rows = set_objects.unpack_rows(piece)
             # A row names its container by its place in the manifest, and ours come after the earlier ones.
             shifted = _shifted(rows, first) if first else rows
             await asyncio.to_thread(self.table.add_chunks, shifted)
@@ -318,7 +317,7 @@ class Catalogue:
         """Download these pieces of a manifest, a few at a time, and yield them in order. Raises LostListError."""
         for first in range(0, len(rows), _PIECES_AT_ONCE):
             some = rows[first : first + _PIECES_AT_ONCE]
-            wanted = [(row[0], objects.place_of(manifest.containers, *row[1:])) for row in some]
+            wanted = [(row[0], set_objects.place_of(manifest.containers, *row[1:])) for row in some]
             try:
                 pieces = await asyncio.gather(*(self.stores.chunks([one]) for one in wanted))
             except UnknownMasterKey:
@@ -373,7 +372,7 @@ class Catalogue:
         self.tail.append(slot)
         self.table.add(entry.versions)
         if self._chunks:
-            self.table.add_chunks(_shifted(objects.unpack_rows(entry.chunks), len(self.containers)))
+            self.table.add_chunks(_shifted(set_objects.unpack_rows(entry.chunks), len(self.containers)))
             self.containers += entry.containers
         if entry.branches:
             self._changed = None
@@ -391,7 +390,7 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, SetManifest
     while claim > than:
         for number in range(claim, than, -1):
             key = set_keys.numbered(set_keys.MANIFESTS, stores.name, number)
-            if found := await stores.copies(key, objects.decode_manifest):
+            if found := await stores.copies(key, set_objects.decode_manifest):
                 return number, found[0]
         # A manifest that was claimed since may have replaced the absent ones.
         before = claim

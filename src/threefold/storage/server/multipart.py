@@ -17,13 +17,18 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from threefold.kernel.clock import Clock
-from threefold.storage.server import payload as checksums
 from threefold.storage.server.blobs import BlobWriter
 from threefold.storage.server.durable_io import make_folder
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import IncomingRequest
 from threefold.storage.server.object_metadata import BLOCK_BYTES, CatalogEntry
-from threefold.storage.server.payload import Payload, receive_into_file
+from threefold.storage.server.payload import (
+    Payload,
+    composite_checksum,
+    encoded_checksum,
+    receive_into_file,
+    start_checksum,
+)
 from threefold.storage.server.s3 import Precondition, S3Error, bad_request, slow_down
 
 PARTS_MAX = 10_000
@@ -231,7 +236,7 @@ def _join(parts: list[UploadedPart], writer: BlobWriter, expected: Mapping[str, 
     Raises S3Error if one of the ``expected`` checksums does not match.
     """
     sha256 = hashlib.sha256()
-    running = {kind: checksums.start_checksum(kind) for kind, value in expected.items() if "-" not in value}
+    running = {kind: start_checksum(kind) for kind, value in expected.items() if "-" not in value}
     for part in parts:
         with part.path.open("rb", buffering=0) as file:
             while block := file.read(BLOCK_BYTES):
@@ -241,9 +246,9 @@ def _join(parts: list[UploadedPart], writer: BlobWriter, expected: Mapping[str, 
                 writer.write(block)
     for kind, value in expected.items():
         if kind in running:
-            found = checksums.encoded_checksum(running[kind].digest())
+            found = encoded_checksum(running[kind].digest())
         elif all(kind in part.checksums for part in parts):
-            found = checksums.composite_checksum(kind, (part.checksums[kind] for part in parts))
+            found = composite_checksum(kind, (part.checksums[kind] for part in parts))
         else:
             raise bad_request(f"the parts were uploaded without {kind}", "InvalidRequest")
         if found != value:

@@ -24,10 +24,10 @@ from threefold.storage.server.object_metadata import BLOCK_BYTES
 from threefold.storage.server.s3 import S3Error, bad_request
 from threefold.storage.server.signature_check import SIGNED_CHUNKS, UNSIGNED, UNSIGNED_TRAILER, Chunks, ChunkSigner
 
-PREFIX: Final = "x-amz-checksum-"
+CHECKSUM_PREFIX: Final = "x-amz-checksum-"
 KINDS: Final = ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")
 
-_NO_CHECKSUMS: Final = {f"{PREFIX}type", f"{PREFIX}algorithm", f"{PREFIX}mode"}
+_NO_CHECKSUMS: Final = {f"{CHECKSUM_PREFIX}type", f"{CHECKSUM_PREFIX}algorithm", f"{CHECKSUM_PREFIX}mode"}
 
 _STEP_BYTES = 2 * BLOCK_BYTES
 _FRAMING_BYTES_MIN = 64 << 10
@@ -93,9 +93,9 @@ def composite_checksum(kind: str, parts: Iterable[bytes]) -> str:
 def checksum_named(headers: Mapping[str, str]) -> dict[str, str]:
     """Return the checksums that a request's ``x-amz-checksum-*`` headers state, by kind, such as ``crc32``."""
     return {
-        name.removeprefix(PREFIX): value
+        name.removeprefix(CHECKSUM_PREFIX): value
         for name, value in headers.items()
-        if name.startswith(PREFIX) and name not in _NO_CHECKSUMS
+        if name.startswith(CHECKSUM_PREFIX) and name not in _NO_CHECKSUMS
     }
 
 
@@ -123,7 +123,7 @@ class Payload:
         self._chunks = Chunks(signer if signed in SIGNED_CHUNKS else None) if chunked else None
         self._expected = checksum_named(headers)
         trailers = headers.get("x-amz-trailer", "").lower().split(",") if self._chunks else []
-        kinds = [*self._expected, *(each.strip().removeprefix(PREFIX) for each in trailers if each.strip())]
+        kinds = [*self._expected, *(each.strip().removeprefix(CHECKSUM_PREFIX) for each in trailers if each.strip())]
         self._running = {kind: start_checksum(kind) for kind in kinds}
         if (md5 := headers.get("content-md5")) is not None:
             self._expected["md5"] = md5
@@ -146,9 +146,9 @@ class Payload:
         """
         if self._chunks is not None:
             for name, value in self._chunks.trailers().items():
-                self._expected[name.removeprefix(PREFIX)] = value
+                self._expected[name.removeprefix(CHECKSUM_PREFIX)] = value
             if missing := self._running.keys() - self._expected.keys():
-                raise bad_request(f"the trailer {PREFIX}{missing.pop()} is missing", "MalformedTrailerError")
+                raise bad_request(f"the trailer {CHECKSUM_PREFIX}{missing.pop()} is missing", "MalformedTrailerError")
         elif self._signed != UNSIGNED and not compare_digest(self._sha256.hexdigest().encode(), self._signed.encode()):
             raise bad_request("the body does not match the signed SHA-256", "XAmzContentSHA256Mismatch")
         digests = {kind: running.digest() for kind, running in self._running.items()}
@@ -161,7 +161,7 @@ class Payload:
 
     def reply_headers(self) -> tuple[tuple[str, str], ...]:
         """Return the verified checksums as response headers, as S3 returns them."""
-        return tuple((f"{PREFIX}{kind}", encoded_checksum(digest)) for kind, digest in self.checksums.items())
+        return tuple((f"{CHECKSUM_PREFIX}{kind}", encoded_checksum(digest)) for kind, digest in self.checksums.items())
 
 
 def wire_bytes_max(size: int) -> int:

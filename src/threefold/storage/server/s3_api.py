@@ -27,14 +27,20 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.storage.room import ROOM_HEADER
-from threefold.storage.server import payload as checksums
 from threefold.storage.server import s3
 from threefold.storage.server.durable_io import Vanished
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.http import Disconnected, HttpResponse, IncomingRequest
 from threefold.storage.server.multipart import Multipart
 from threefold.storage.server.object_metadata import INLINE, LOCK_MODES, CatalogEntry
-from threefold.storage.server.payload import Payload, checksum_named, receive_into_file, wire_bytes_max
+from threefold.storage.server.payload import (
+    CHECKSUM_PREFIX,
+    Payload,
+    checksum_named,
+    encoded_checksum,
+    receive_into_file,
+    wire_bytes_max,
+)
 from threefold.storage.server.s3 import S3Error, bad_request, disk_full, slow_down
 from threefold.storage.server.signature_check import SIGNED_CHUNKS, AccessKeyPair, SignatureError, Verifier
 
@@ -274,8 +280,8 @@ class App:
         headers = [("etag", etag), ("last-modified", _http_date(entry.modified_ms)), ("accept-ranges", "bytes")]
         headers += _object_headers(entry)
         if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED" and "range" not in request.headers:
-            headers.append((f"{checksums.PREFIX}sha256", checksums.encoded_checksum(bytes.fromhex(entry.etag))))
-            headers.append((f"{checksums.PREFIX}type", "FULL_OBJECT"))
+            headers.append((f"{CHECKSUM_PREFIX}sha256", encoded_checksum(bytes.fromhex(entry.etag))))
+            headers.append((f"{CHECKSUM_PREFIX}type", "FULL_OBJECT"))
         if request.method == "HEAD":
             return HttpResponse(200, tuple(headers), length=entry.size)
         span = s3.parse_range(request.headers.get("range"), entry.size)

@@ -26,7 +26,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.rate_limit import RateLimit
-from threefold.storage.files import set_objects as file_objects
+from threefold.storage.files import set_objects
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in
 from threefold.storage.quorum.degraded import DEGRADED
@@ -295,7 +295,7 @@ class Repairer:
         codec = self._codec.fork()  # a codec is not thread-safe
         found = verify_object(key, body, self._keyring, codec, segment_bytes=self._segment_bytes)
         if is_file_slot(key):
-            return not file_objects.is_seal(key, body, self._keyring)
+            return not set_objects.is_seal(key, body, self._keyring)
         return found is not None and not found.is_seal
 
     async def _read(self, name: str, seen: ListedCopies) -> bytes | Gone | Unknown:

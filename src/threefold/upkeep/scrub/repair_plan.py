@@ -43,7 +43,7 @@ from enum import Enum
 from typing import Final
 
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.storage.files import set_keys as file_keys
+from threefold.storage.files import set_keys
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.degraded import DEGRADED
 from threefold.storage.quorum.document_procedures import winning_digest
@@ -204,7 +204,7 @@ def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
 
 def is_file_slot(key: str) -> bool:
     """Decide whether the key names a slot in the journal of the application's files."""
-    return key.startswith(f"{file_keys.PREFIX}/{file_keys.JOURNAL}/")
+    return key.startswith(f"{set_keys.PREFIX}/{set_keys.JOURNAL}/")
 
 
 def slot_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
@@ -222,13 +222,13 @@ def slot_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
 
 def _in_files(key: str, copies: Mapping[str, ObjectCopy]) -> RepairPlan:
     """Plan the repair of an object of the application's files. Its claims and runs are never replaced."""
-    parsed = file_keys.parse(key)
+    parsed = set_keys.parse(key)
     if parsed is None:
         return RepairPlan()  # of a later version
-    if parsed.kind == file_keys.JOURNAL:
+    if parsed.kind == set_keys.JOURNAL:
         return _file_slot(copies)
     found = _content(copies)
-    if parsed.kind in {file_keys.RUNS, file_keys.CLAIMS}:
+    if parsed.kind in {set_keys.RUNS, set_keys.CLAIMS}:
         found.replace = ()
         found.lost = False
         found.why |= dict.fromkeys(found.damaged, _NEVER_DELETED[object_keys.EPOCHS])

@@ -26,8 +26,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.output.progress import Progress
-from threefold.storage.files import set_keys as file_keys
-from threefold.storage.files import set_objects as file_objects
+from threefold.storage.files import set_keys, set_objects
 from threefold.storage.quorum.object_keys import FILES, TIMELINES, WAL, WRAPPED
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, claimed_log
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown, Unreadable, digest_of
@@ -36,10 +35,10 @@ from threefold.storage.verification import verify_object
 from threefold.upkeep.prune.merged_listing import ListedCopies, union
 from threefold.upkeep.scrub.repair_plan import FILES_SEAL_BYTES, is_file_slot, prefix_of
 
-_FILE_PACKS: Final = f"{FILES}/{file_keys.PACKS}"
+_FILE_PACKS: Final = f"{FILES}/{set_keys.PACKS}"
 _READ_WHOLE: Final = (WRAPPED, TIMELINES)  # few and small
-_READ_IN_PARTS: Final = (manifest.PREFIX, pack.PREFIX, WAL, _FILE_PACKS, f"{FILES}/{file_keys.MANIFESTS}")
-_JOURNAL: Final = f"{FILES}/{file_keys.JOURNAL}"
+_READ_IN_PARTS: Final = (manifest.PREFIX, pack.PREFIX, WAL, _FILE_PACKS, f"{FILES}/{set_keys.MANIFESTS}")
+_JOURNAL: Final = f"{FILES}/{set_keys.JOURNAL}"
 
 # Each object costs three reads on each store. Beyond these numbers, the objects take turns from day to day.
 _OBJECTS_A_DAY: Final = 10_000
@@ -285,6 +284,6 @@ def _check_head(key: str, head: bytes, keyring: Keyring) -> None:
     elif prefix_of(key) == WAL:
         Codec(keyring, claimed_log(head)).open_header(head)
     elif prefix_of(key) == FILES:
-        file_objects.header_end(key, head)
+        set_objects.header_end(key, head)
     else:
         manifest.decode_summary(key.rpartition("/")[2], head, keyring)

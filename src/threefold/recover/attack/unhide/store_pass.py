@@ -30,7 +30,7 @@ from threefold.recover.attack.unhide.authenticity import LogIdentity, format_in,
 from threefold.recover.attack.unhide.key_repair import KeyRepair, StoreOutcome
 from threefold.recover.attack.unhide.signs import LAST_RUN
 from threefold.recover.attack.unhide.version_rules import Authentic, contents, is_untouched, was_deleted
-from threefold.storage.files import set_keys as file_keys
+from threefold.storage.files import set_keys
 from threefold.storage.kinds import LASTING_BEACONS, Care, prefixes_with
 from threefold.storage.quorum import intake, object_keys
 from threefold.storage.quorum.objects import HEADER_BYTES, SEAL_BYTES, ObjectKind, claimed_log
@@ -41,8 +41,8 @@ from threefold.storage.vault import delete_intents, manifest, pack
 
 _VERSIONING_TEST: Final = "probe/versioning"
 _KEPT_SLOT_ZEROS: Final = 3  # as quorum/trim.py
-_PACKS: Final = (f"{pack.PREFIX}/", f"{file_keys.PREFIX}/{file_keys.PACKS}/")
-_FILE_MANIFESTS: Final = f"{file_keys.PREFIX}/{file_keys.MANIFESTS}/"
+_PACKS: Final = (f"{pack.PREFIX}/", f"{set_keys.PREFIX}/{set_keys.PACKS}/")
+_FILE_MANIFESTS: Final = f"{set_keys.PREFIX}/{set_keys.MANIFESTS}/"
 # `StorePass.run` has a step for each of these kinds. All others are restored by `_other_objects`.
 _WITH_OWN_STEP: Final = {
     object_keys.WRAPPED,
