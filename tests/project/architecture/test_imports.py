@@ -65,7 +65,10 @@ def test_a_large_part_is_imported_only_by_the_commands_that_run_it(module: str) 
     [
         ("up.resident", "psycopg|pydantic|obstore|cryptography|typer|uvloop"),
         ("console.asleep", "asyncio|rich|typer|psutil"),
-        *((each, "rich|prometheus_client|starlette") for each in ("protect.run", "files.agent", "records.watch")),
+        *(
+            (each, "rich|prometheus_client|starlette")
+            for each in ("protect.run", "files.agent", "records.watch_changes")
+        ),
     ],
 )
 def test_a_resident_program_loads_no_library_that_it_can_do_without(program: str, libraries: str) -> None:

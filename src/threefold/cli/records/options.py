@@ -177,7 +177,7 @@ class RecordsServeOptions(RecordsOptions, work="serve_records:serve"):
     metrics_listen: MetricsListen = None
 
 
-class WatchOptions(RecordsOptions, work="watch:watch"):
+class WatchOptions(RecordsOptions, work="watch_changes:watch"):
     """Report each mass change to the log, to `threefold status` and by webhook or e-mail, with its undo command.
 
     By default, a mass change is a transaction that updates or deletes 1,000 rows, or 50 rows and 5 % of a table, or
