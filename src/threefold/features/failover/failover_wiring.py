@@ -245,7 +245,7 @@ async def agent_of(
     goes_on: bool = False,
     accepts_loss: bool = False,
 ) -> SiteAgent:
-    """The agent of that site. ``config``: the file of the settings. ``goes_on``: see `Agent`."""
+    """The agent of that site. ``config``: the file of the settings. ``goes_on``: see `SiteAgent`."""
     settings, progress = parts.settings, NoProgress()
     files = site_files_of(parts, site, progress, report, config)
     journal = journal_of(parts, by=agent_named(site.name))

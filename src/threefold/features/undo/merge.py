@@ -123,7 +123,7 @@ def merge_columns(names: tuple[str, ...], states: str, left: Columns) -> tuple[C
 
     ``states`` has one letter for each of the columns ``names``. The columns in ``left`` are left to triggers and
     ignored. For example, with the names (price, note) and the states "an", price is set back, and the outcome is
-    `Outcome.KEPT_NEWER` because of note.
+    `RowOutcome.KEPT_NEWER` because of note.
     """
     columns = with_state(names, states, AS_AFTER) - left
     if with_state(names, states, NEWER) - left:

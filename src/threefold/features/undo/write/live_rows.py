@@ -243,7 +243,7 @@ def _halves(batch: Batch) -> list[Batch]:
 def references(key: ForeignKey, child: StageTable, parent: StageTable, side: Side, alias: str = "c") -> str:
     """Return the SQL condition that the staged row ``alias`` references the staged parent ``p`` by ``key``.
 
-    ``side`` chooses the images that are compared, such as `Stage.before`.
+    ``side`` chooses the images that are compared, such as `StageTable.before`.
     """
     return " AND ".join(
         f"{child.cast(own, side(child, own, alias))} = {parent.cast(other, side(parent, other, 'p'))}"
