@@ -21,7 +21,7 @@ USERS = {
     "threefold.features.failover.site_agent": {"failback.run", "failover.run", "standby.run"},
     "threefold.protect.leader.draas_server": {"protect.run"},
     "threefold.recover.recovery": {"drill.run", "recover.run"},
-    "threefold.features.undo.records_service": {"records.changes", "records.run", "records.serve"},
+    "threefold.features.undo.records_service": {"records.changes", "records.run", "records.serve_records"},
     "threefold.features.drill.drill_runner": {"drill.run"},
     "threefold.host.up.stack": {"demo.run"},
     "threefold_crm.wiring.crm_wiring": {"crm.run"},
