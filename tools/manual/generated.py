@@ -12,7 +12,7 @@ from typer.core import TyperGroup
 
 from threefold.cli.main import make_app
 from threefold.cli.shared.help import plain
-from threefold_crm.api import openapi
+from threefold_crm.api import document
 from threefold_crm.model.record_types import RECORD_TYPES
 
 _COMMON_OPTIONS = {"--json", "--quiet", "--config", "--system"}  # the page names them once
@@ -52,7 +52,7 @@ def requests() -> str:
     """The requests of the CRM's API. One that several kinds of records have is listed once, for the first of them."""
     kinds: dict[tuple[str, str], list[str]] = {}
     texts: dict[tuple[str, str], str] = {}
-    for path, methods in openapi()["paths"].items():
+    for path, methods in document()["paths"].items():
         kind = next((word for word in re.findall(r"\w+", path) if word in RECORD_TYPES), "")
         for method, operation in methods.items():
             key = method.upper(), path.removeprefix("/api/v1").replace(f"/{kind}", "/{kind}" if kind else "/")

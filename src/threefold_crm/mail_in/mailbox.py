@@ -42,7 +42,6 @@ _TIMEOUT_S: Final = 30.0  # for each read and write of the socket
 _SETTINGS: Final = "in [crm.mail]"
 _RETRY: Final = "the CRM tries again; if the error stays, see the mail server's log"
 
-__all__ = ["FIRST_DAYS", "REPORT_INTERVAL_S", "Mailbox", "MailboxReader"]
 
 FIRST_DAYS: Final = 3
 REPORT_INTERVAL_S: Final = 60.0  # an unchanged state is written this often, because each commit costs store requests

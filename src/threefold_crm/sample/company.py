@@ -26,7 +26,6 @@ from threefold_crm.clocks import case_states
 from threefold_crm.clocks.policies import DEFAULTS
 from threefold_crm.model.record_types import STAGES
 from threefold_crm.model.uuid7 import uuid7
-from threefold_crm.readiness.plan import seats as logins
 from threefold_crm.readiness.plan import starter
 from threefold_crm.readiness.plan.part_types import (
     AGREEMENTS,
@@ -41,6 +40,7 @@ from threefold_crm.readiness.plan.part_types import (
 from threefold_crm.readiness.plan.plan_contents import Plan, values_of
 from threefold_crm.readiness.plan.plan_rows import insert_statement
 from threefold_crm.readiness.plan.plan_versions import next_version
+from threefold_crm.readiness.plan.seats import MAILED_EVENTS, NO_MAIL, TABLE, login_of
 from threefold_crm.sample.generator import SampleSizes, SampleTable, load
 
 SMALL: Final = SampleSizes(accounts=120, contacts=400, products=40, queries=420, requests=280, interactions=1_500)
@@ -292,10 +292,10 @@ class _Writer:
         seats: int = agreement["seats"]
         for number in range(1, seats + 1):
             user = self._key()
-            name, email = logins.login_of(number, user)
+            name, email = login_of(number, user)
             self.insert("users", {"id": user, "full_name": name, "email": email, "role": "employee", "active": False})
-            self._cursor.execute(logins.NO_MAIL, [logins.MAILED_EVENTS, user])
-            self.insert(logins.TABLE, {"agreement_id": agreement["id"], "number": number, "user_id": user})
+            self._cursor.execute(NO_MAIL, [MAILED_EVENTS, user])
+            self.insert(TABLE, {"agreement_id": agreement["id"], "number": number, "user_id": user})
         return seats
 
     def insert(self, table: str, values: Mapping[str, Any]) -> dict[str, Any]:

@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.api_world import Api, api
-from threefold_crm.api import openapi
+from threefold_crm.api import document
 from threefold_crm.model.record_types import CUSTOMER_READABLE
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -80,7 +80,7 @@ async def test_no_operation_returns_the_data_of_another_customer(env: Api) -> No
     log = "SELECT count(*) FROM crm.log"
     before = await env.pg.sql(log)
     request_count = 0
-    for path, item in openapi()["paths"].items():
+    for path, item in document()["paths"].items():
         kind = path.removeprefix("/api/v1/").partition("/")[0]
         for method, operation in item.items():
             if operation["operationId"] == "openapi":

@@ -18,7 +18,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold_crm.datalog import hash_chains
 from threefold_crm.exchange import exports, import_files, import_rules, imports
-from threefold_crm.exchange.imports import Choices
+from threefold_crm.exchange.imports import ImportChoices
 from threefold_crm.model import field_validation
 from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.list_query import Filter, ListQuery, parse
@@ -144,7 +144,7 @@ async def test_existing_contacts_are_skipped_updated_refused_or_duplicated(
     text = f"name,email,role\nOld,{mail.upper()}@x.example,changed\n"
     text += f"New,n{mail}@x.example,new\nTwice,N{mail}@x.example,again\n"
     row = await _upload(env, text)
-    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates=policy))
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(duplicates=policy))
     assert (done["status"], *expected[1:4]) == (expected[0], *_counts(done))
     roles = await env.pg.sql("SELECT role FROM crm.contacts WHERE email LIKE %s", [f"%{mail}%"])
     if done["status"] == "done":
@@ -164,7 +164,7 @@ async def test_update_keeps_values_that_the_file_lacks(env: Crm) -> None:
     mail = f"{uuid4().hex}@x.example"
     old = await env.create("contacts", full_name="Old", email=mail, role="Buyer", consent_mail=True)
     row = await _upload(env, f"name,email,role,phone,consent_mail\nNewer,{mail},,123,\n")
-    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates="update"))
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(duplicates="update"))
     assert (done["updated"], done["created"]) == (1, 0)
     new = await env.get("contacts", old["id"])
     assert (new["full_name"], new["role"], new["phone"], new["consent_mail"], new["version"]) == (
@@ -210,7 +210,7 @@ async def test_products_and_accounts_are_imported(env: Crm) -> None:
 async def test_invalid_mapping_is_refused(env: Crm, mapping: dict[str, str], wrong: str) -> None:
     row = await _upload(env, "name,mail,third\nA,a@x.example,b\n")
     with pytest.raises(Invalid) as raised:
-        await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(mapping=mapping))
+        await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(mapping=mapping))
     assert wrong in raised.value.fields
     with pytest.raises(NotFound):
         await _write_as(env, customer(uuid4()), imports.dry_run, row["id"])
@@ -231,7 +231,7 @@ async def test_background_import_reports_progress_and_failure(env: Crm) -> None:
         assert "full_name" in failed["faults"][0]["what"]
         assert (await imports.imports(connection, EMPLOYEE, 1))[0]["id"] == bad["id"]
     async with env.database.write(SYSTEM) as tx:
-        await imports.dry_run(tx, bad["id"], Choices(mapping={"name": "full_name"}))
+        await imports.dry_run(tx, bad["id"], ImportChoices(mapping={"name": "full_name"}))
         with pytest.raises(Conflict, match="already running"):
             await _write_as(env, EMPLOYEE, imports.run, bad["id"])
 
@@ -288,7 +288,7 @@ async def test_large_file_is_stored_in_chunks_and_everything_expires(env: Crm) -
     row = await _upload(env, "name,email,notes\n" + f"A,{uuid4().hex}@x.example,{'x' * 600_000}\n" * 4 + "B,wrong,\n")
     files = "SELECT file, count(*) FROM crm.import_chunks WHERE import_id = %s GROUP BY 1 ORDER BY 1"
     assert await env.pg.sql(files, [row["id"]]) == [("upload", 3)]
-    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(options={"bad_rows": "skip"}))
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(options={"bad_rows": "skip"}))
     assert (done["undo_until"] - done["finished_at"]).days == 30
     assert await env.pg.sql(files, [row["id"]]) == [("bad-rows", 1), ("skipped-rows", 2)]
     await env.pg.sql(
@@ -303,7 +303,7 @@ async def test_large_file_is_stored_in_chunks_and_everything_expires(env: Crm) -
 async def test_undo_keeps_the_data_log_verifiable(env: Crm) -> None:
     old = await env.contact(role="Buyer")
     row = await _upload(env, f"name,email,role,company,opt out\nA,{old['email']},Chief,Undone Ltd,yes\nB,,,,\n")
-    await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates="update"))
+    await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(duplicates="update"))
     undone = await _write_as(env, EMPLOYEE, imports.undo, row["id"])
     assert undone["undo"] == {
         "deleted": 2,
@@ -401,7 +401,7 @@ async def test_import_rules_match_the_rules_for_single_records(env: Crm, name: s
         csv.writer(out).writerows([columns, *table])
         row = await _upload(env, out.getvalue(), kind)
         mapping = {column: column for column in columns if column != "filled"}
-        checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], Choices(mapping=mapping))
+        checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], ImportChoices(mapping=mapping))
         refused = {CELLS[fault["row"] - 2] for fault in checked["faults"]}
         assert refused == {cell for cell in CELLS if not _valid_alone(field, cell)}, field.name
 
@@ -431,5 +431,5 @@ async def test_the_notes_name_the_values_that_are_not_imported(env: Crm) -> None
 @pytest.mark.parametrize(("amount", "asked"), [("5", ["currency"]), ("$5", ["currency"]), ("5 EUR", [])])
 async def test_the_page_asks_for_a_currency_that_is_in_doubt(env: Crm, amount: str, asked: list[str]) -> None:
     row = await _upload(env, f"Deal name,Stage,Amount\nKiln,Lead,{amount}", RECORD_TYPES["deals"])
-    checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], Choices(options={"confirm": "all"}))
+    checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], ImportChoices(options={"confirm": "all"}))
     assert [fault["column"] for fault in checked["faults"]] == asked

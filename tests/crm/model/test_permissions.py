@@ -7,7 +7,7 @@ from itertools import product
 import pytest
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.api import openapi
+from threefold_crm.api import document
 from threefold_crm.api.api_router import OPERATIONS
 from threefold_crm.api.params import COMPARED
 from threefold_crm.model import list_query, permissions
@@ -69,7 +69,7 @@ def test_employees_have_all_permissions_except_the_administrators() -> None:
 
 @pytest.mark.parametrize("kind", RECORD_TYPES.values(), ids=lambda kind: kind.name)
 def test_the_api_document_lists_exactly_the_available_filters(kind: RecordType) -> None:
-    listing = openapi()["paths"][f"/api/v1/{kind.name}"]["get"]["parameters"]
+    listing = document()["paths"][f"/api/v1/{kind.name}"]["get"]["parameters"]
     filters = next(one for one in listing if one.get("name") == "filter")["schema"]["properties"]
     for field in (*COMMON_FIELDS, *kind.fields):
         value = field.choices[0] if field.choices else SAMPLE[field.type]
@@ -88,7 +88,7 @@ def test_the_api_document_lists_exactly_the_available_filters(kind: RecordType) 
 
 
 def test_every_operation_documents_its_permission_and_responses() -> None:
-    api_document = openapi()
+    api_document = document()
     names = [operation.name for operation in OPERATIONS]
     assert len(names) == len(set(names))
     open_to_all = [operation.name for operation in OPERATIONS if operation.needs is None]

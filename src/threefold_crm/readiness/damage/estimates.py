@@ -23,8 +23,7 @@ from threefold.ui.printing.document import Block, DocumentSection, DocumentTable
 from threefold_crm.clocks import sla
 from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.written_numbers import money
-from threefold_crm.readiness.damage import amounts, assumptions, formulas
-from threefold_crm.readiness.damage import estimate_inputs as pools
+from threefold_crm.readiness.damage import amounts, assumptions, estimate_inputs, formulas
 from threefold_crm.readiness.damage import estimate_inputs as situation
 from threefold_crm.readiness.damage.estimate_inputs import OutageSituation
 from threefold_crm.readiness.damage.formulas import DELAYED, LOSSES, Basis, Cost, DamageEstimate, Pool, Share
@@ -118,8 +117,10 @@ async def _compute(connection: Connection, found: OutageSituation) -> DamageEsti
     history, last_day = timedelta(days=values["history_days"].number), times.start.astimezone(UTC).date()
     history_end = datetime.combine(last_day + timedelta(days=1), time(), UTC)
     caught_up = times.end + timedelta(seconds=values["catch_up"].number)
-    window = pools.Window((history_end - history).date(), last_day, times.start, times.end, caught_up, times.judged_at)
-    read = await pools.read_pools(connection, window, found.scope)
+    window = estimate_inputs.Window(
+        (history_end - history).date(), last_day, times.start, times.end, caught_up, times.judged_at
+    )
+    read = await estimate_inputs.read_pools(connection, window, found.scope)
     basis = Basis(
         outage_seconds=times.outage_seconds,
         response_seconds=times.response_seconds,

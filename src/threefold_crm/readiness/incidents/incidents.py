@@ -46,7 +46,21 @@ _MERGE_STEPS: Final = """
     UPDATE crm.incident_steps SET incident_id = %(kept)s WHERE incident_id = %(duplicate)s
         AND text NOT IN (SELECT text FROM crm.incident_steps WHERE incident_id = %(kept)s)"""
 
-__all__ = ["change", "duplicates_of", "get", "leading", "listed", "open_by_hand", "request_calls"]
+__all__ = [
+    "NewIncident",
+    "add_planned_steps",
+    "change",
+    "create",
+    "duplicates_of",
+    "get",
+    "join",
+    "leading",
+    "listed",
+    "open_by_hand",
+    "planned_steps",
+    "request_calls",
+    "separate",
+]
 
 _CLOCK_TOLERANCE: Final = timedelta(minutes=5)
 _LABELS: Final = {

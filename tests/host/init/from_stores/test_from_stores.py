@@ -89,7 +89,9 @@ def test_every_key_of_the_settings_has_a_rule() -> None:
     for name, section in (sections | {"drill.plan": DrillPlan}).items():
         if name not in {"keys", "store", *WHOLE_SECTIONS}:
             named = " ".join([HARMLESS[name], *GROUPS.get(name, ())]).split()
-            assert sorted(named) == sorted(section.model_fields), f"decide in resolution.py about the keys of [{name}]"
+            assert sorted(named) == sorted(section.model_fields), (
+                f"decide in settings_review.py about the keys of [{name}]"
+            )
 
 
 async def test_stored_settings_run_nothing_and_send_nothing_unseen(tmp_path: Path, monkeypatch) -> None:
