@@ -19,7 +19,7 @@ from threefold.storage.files.choice import Moment
 
 @pytest.fixture
 async def stores(tmp_path, monkeypatch):
-    for module in ("restore", "sweep"):
+    for module in ("files_restore", "sweep"):
         monkeypatch.setattr(f"threefold.protect.files.restoring.{module}.sync_file_system", lambda _: None)
     write_files(tmp_path, {"root/first": b"1", "disk/12/contract": b"signed"})
     (tmp_path / "root/2026").symlink_to(tmp_path / "disk")
