@@ -38,12 +38,12 @@ from psycopg.conninfo import make_conninfo
 
 from bench.machine import machine
 from bench.prepared import restore_prepared
-from threefold.features.failover.agent_beacon import read_agent
 from threefold.host.init.create import create_home, random_ports
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.postgres.server.process import Server
-from threefold.settings.components import Components, journal_of, open_parts
+from threefold.protect.components import Components, journal_of, open_parts
+from threefold.protect.sites.agent_beacon import read_agent
 from threefold.settings.home import Home
 
 _READY_S: Final = 600.0

@@ -15,8 +15,8 @@ import psutil
 from bench.backrest import Figures
 from bench.child import peak_mb
 from bench.rig import Rig, cpu_of
+from threefold.protect.components import open_parts
 from threefold.protect.reports.files_beacon import find_agent
-from threefold.settings.components import open_parts
 
 SET: Final = "attachments"
 _STANDBY: Final = "threefold_files"

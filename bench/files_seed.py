@@ -14,10 +14,10 @@ from itertools import islice
 
 from bench.files_agent import SET, Agent
 from bench.rig import Rig
+from threefold.protect.components import open_parts
 from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.path_changes import WAIT_FILES
-from threefold.settings.components import open_parts
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.file_version import Kind, Version, encode, microseconds
 from threefold.storage.files.journal_writer import JournalWriter, begin_run

@@ -13,8 +13,8 @@ from typing import Final
 
 import psutil
 
+from threefold.protect.components import open_stores
 from threefold.protect.guard.guard_process import guard_pid
-from threefold.settings.components import open_stores
 from threefold.settings.home import Home
 from threefold.storage.kinds import KINDS
 from threefold.storage.quorum.objects import SEAL_BYTES

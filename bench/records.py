@@ -28,7 +28,7 @@ from threefold.features.undo.records_results import Author, RestoreRequest, Undo
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.server.process import Server
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import load
 
 _ORDER_BYTES = 440  # with its index entries

@@ -32,7 +32,7 @@ from bench.scale_data import SYSTEM, Churn, Shape, write_log, write_snapshots
 from threefold.host.init.create import create_home, random_ports
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.settings.components import Components, open_parts
+from threefold.protect.components import Components, open_parts
 from threefold.settings.home import Home
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import SettledEntries

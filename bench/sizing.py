@@ -18,7 +18,7 @@ from typing import Final
 from bench import backrest_data, commit
 from bench.machine import machine
 from bench.rig import STORES, Rig
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.storage.stores.store import ObjectStore, Page
 from threefold.storage.traffic.traffic_recorder import read_record
 

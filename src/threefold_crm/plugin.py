@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from threefold.features.undo.application_rules import ApplicationRules
     from threefold.features.undo.undo_session import UndoSession
     from threefold.protect.applications.known_applications import Preset
-    from threefold.settings.components import Components
+    from threefold.protect.components import Components
 
 
 class _Plugin:

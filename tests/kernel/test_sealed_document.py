@@ -9,15 +9,13 @@ from typing import Any
 
 import pytest
 
-from threefold.features.failover import agent_beacon
-from threefold.features.failover.detection import monitor_report
-from threefold.features.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
-from threefold.features.failover.switching import switch_steps
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports import leader_beacon
+from threefold.protect.sites import agent_beacon, monitor_report, switch_steps
+from threefold.protect.sites.monitor_report import MonitorReport, PostgresObservation, ProbeResult
 from threefold.storage.quorum import announcements, degraded, history_files
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.stores.health import StoreOperation

@@ -6,12 +6,12 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any
 
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
+from threefold.protect.sites.switch_steps import Switches
 
 NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 _NAMES = ("S1", "S2", "S3")

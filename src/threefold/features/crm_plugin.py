@@ -22,7 +22,7 @@ if TYPE_CHECKING:  # the help loads this module, and must stay fast
     from threefold.features.undo.application_rules import ApplicationRules
     from threefold.features.undo.undo_session import UndoSession
     from threefold.protect.applications.known_applications import Preset
-    from threefold.settings.components import Components
+    from threefold.protect.components import Components
 
 
 class CrmPlugin(Protocol):

@@ -25,7 +25,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.home import Home
 from threefold_crm.demo.judge import LedgerVerdict, judge, read_base, save_base
 from threefold_crm.demo.ledger import GONE, LedgerWriter, Row, read_ledger

@@ -20,7 +20,7 @@ from threefold.host.init.create import create_home, random_ports
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold_crm.demo.incident_outcome import IncidentOutcome, OutreachVerdict, Waits, judge_outreach
 from threefold_crm.demo.incident_staff import PlanPages, Staff
 from threefold_crm.demo.mail_server import DemoMailServer, mail_server

@@ -9,10 +9,10 @@ from typing import Final
 
 import psycopg
 
-from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.host.up.stack import PRIMARY
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.sites.switch_steps import StepKind, Switch
 from threefold_crm.demo.customers import FILED, TAKEN, judge_questions
 from threefold_crm.demo.two_sites import POLL_S, READY_TIMEOUT_S, SwitchMeasurements, TwoSites
 

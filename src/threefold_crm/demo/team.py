@@ -11,8 +11,8 @@ from pathlib import Path
 from threefold.host.up.supervised_child import Child, start
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.protect.components import Components
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
-from threefold.settings.components import Components
 from threefold_crm.demo.ledger import Ack, AckReader
 from threefold_crm.demo.narrator import DemoPicture, Narrator
 from threefold_crm.demo.outcome import Throughput

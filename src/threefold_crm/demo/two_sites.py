@@ -16,16 +16,16 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.host.init.create import BUCKET
 from threefold.host.up.stack import PRIMARY, Stack
 from threefold.host.up.supervised_child import Child, start
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server
+from threefold.protect.components import Components, journal_of, open_parts
 from threefold.protect.reports.leader_beacon import read_leader
-from threefold.settings.components import Components, journal_of, open_parts
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, read_agent
+from threefold.protect.sites.switch_journal import SwitchJournal
 from threefold.settings.home import Home
 from threefold.storage.server.server_process import create_bucket
 from threefold_crm.demo.customers import FILED, Customers, QuestionsVerdict

@@ -17,7 +17,7 @@ from psycopg.conninfo import make_conninfo
 from threefold.host.up.stack import PRIMARY, Stack
 from threefold.kernel.clock import Clock
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.settings.home import CRM_USER, Home
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.outcome import DemoOutcome

@@ -1,4 +1,4 @@
-"""Builds the components of the CRM from the settings, as settings/components.py does for the protection.
+"""Builds the components of the CRM from the settings, as protect/components.py does for the protection.
 
 The two are independent: the CRM runs on any PostgreSQL, and the protection works for any CRM. Where the stores are
 configured, wiring/deferral.py adds deferred writes, so that the CRM accepts changes while its database is

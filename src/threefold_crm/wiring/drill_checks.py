@@ -29,7 +29,7 @@ from threefold.features.drill.sandbox import Sandbox
 from threefold.features.drill.setup import PlanExport
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.child_process import python_command
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
 from threefold_crm.model.permissions import SYSTEM

@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import StoreStatuses, read_store_statuses

@@ -16,7 +16,7 @@ from threefold.features.undo.records_results import Author
 from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, UserTable
 from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import Refused
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold_crm.erasing import other_records
 from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.model.record_types import LINKABLE, RECORD_TYPES, FieldType

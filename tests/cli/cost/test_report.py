@@ -20,7 +20,7 @@ from threefold.features.cost.measurements import Growth, Measurements, YearlyTra
 from threefold.features.cost.measuring import _stored, priced_stores
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.prices import parse_prices
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.settings.sections.sections import load
 
 PRICES = parse_prices((files("threefold.features.cost") / "prices.toml").read_text(), "shipped")

@@ -17,7 +17,7 @@ async def test_the_stores_are_opened_with_the_given_passphrase(tmp_path: Path, m
     file.touch(mode=0o600)
     file.write_text("seven long words that open the key\n")
     open_parts = Mock(side_effect=Unavailable("no store answers"))
-    monkeypatch.setattr("threefold.settings.components.open_parts", open_parts)
+    monkeypatch.setattr("threefold.protect.components.open_parts", open_parts)
     with pytest.raises(Unavailable):
         await failover(
             FailoverOptions(abandon=True, passphrase_file=file, settings=Mock(store=(), path=lambda _: tmp_path))

@@ -19,9 +19,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
+from threefold.protect.components import Components
 from threefold.protect.leader.store_replacement import change_membership
 from threefold.protect.reports.leader_beacon import StoreLine
-from threefold.settings.components import Components
 from threefold.settings.deployment import Deployment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement

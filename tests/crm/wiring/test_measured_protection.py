@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from tests.support.waiting import delay
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.health.status.system_status import ProtectionStatus, Sites
@@ -21,6 +20,7 @@ from threefold.kernel.output.finding import Finding
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.sites.switch_steps import Switches
 from threefold.ui.printing.protection_words import Level
 from threefold_crm.model.serving_site import ProtectionState, ServingSite, WaitCause
 from threefold_crm.wiring import measured_protection as crm_protection

@@ -32,12 +32,12 @@ from threefold.features.console.next_action import (
     offers_for,
 )
 from threefold.features.drill.reports.drill_schedule import DrillHistory
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import LeaderSeen
 from threefold.health.status.drills import DrillStatus
 from threefold.health.status.several_systems import unknown_status
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import BadInput
+from threefold.protect.sites.switch_steps import Switches
 
 
 def _switching(status: ProtectionStatus, step: str) -> ProtectionStatus:

@@ -21,9 +21,9 @@ from threefold.features.failover.deficiency import Deficiency
 from threefold.features.failover.failover_wiring import lock_data_dir
 from threefold.features.failover.switch_host import why_not_here
 from threefold.features.failover.switching.switch_request import SwitchRequest
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import Assessment, Protection
 from threefold.health.status.system_status import ProtectionStatus, Sites
+from threefold.protect.sites.switch_steps import Switches
 from threefold.recover.folder.marker import MARKER
 from threefold.settings.sections.sections import Settings, Site, load
 

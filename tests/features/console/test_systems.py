@@ -18,13 +18,13 @@ from tests.support.sites.two_sites import AWAY, two_sites
 from tests.support.waiting import HANG_S, Polls, outlast, until
 from threefold.features.console import shown_systems
 from threefold.features.console.shown_systems import CURRENT_S, ShownSystem, Systems
-from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.health.status import status_memory
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto import keyfile, wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase, wrap
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, write_agent
 from threefold.protect.snapshot.damaged_pages import ServerDamage, record_damage
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.stores.store import list_keys

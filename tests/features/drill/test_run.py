@@ -41,14 +41,14 @@ from tests.support.waiting import HANG_S, observe
 from threefold.features.drill.disaster import DisasterWatch
 from threefold.features.drill.drill_preparation import LogAtStart, recovery_point
 from threefold.features.drill.drill_wiring import disaster_watch
-from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.stored_plan import StoredEntries
 from threefold.kernel.lsn import Lsn
+from threefold.protect.components import journal_of
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, write_agent
 from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.plan.replay_plan import choose
 from threefold.recover.plan.targets import Latest
-from threefold.settings.components import journal_of
 from threefold.storage.traffic.traffic_recorder import read_record
 from threefold.storage.vault.chunk_store import Vault
 

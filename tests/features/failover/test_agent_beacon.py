@@ -11,8 +11,8 @@ from tests.support.failover.samples import agent_status
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES
 from tests.support.waiting import delay, forever
-from threefold.features.failover.agent_beacon import PERIOD_S, wait_for_agent, write_agent
 from threefold.kernel.clock import SystemClock
+from threefold.protect.sites.agent_beacon import PERIOD_S, wait_for_agent, write_agent
 
 pytestmark = pytest.mark.usefixtures("virtual_time")
 CLOCK = SystemClock()

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from threefold.features.failover.agent_beacon import BeaconWatch
+from threefold.protect.sites.agent_beacon import BeaconWatch
 
 
 def test_stores_that_answer_in_turn_do_not_keep_a_dead_process_alive():

@@ -10,7 +10,9 @@ import pytest
 from tests.support.failover.samples import leader_status
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import CALM_AFTER_S, Calm
-from threefold.features.failover.detection.monitor_report import (
+from threefold.features.failover.detection.site_detector import SiteDetector
+from threefold.kernel.crypto.keys import Keyring
+from threefold.protect.sites.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,
@@ -20,8 +22,6 @@ from threefold.features.failover.detection.monitor_report import (
     encode,
     key_of,
 )
-from threefold.features.failover.detection.site_detector import SiteDetector
-from threefold.kernel.crypto.keys import Keyring
 
 _OK, _SILENT, _REFUSED = ProbeResult.OK, ProbeResult.SILENT, ProbeResult.REFUSED
 _STORES = ("S1", "S2", "S3")

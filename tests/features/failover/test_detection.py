@@ -7,7 +7,12 @@ from dataclasses import replace
 import pytest
 
 from threefold.features.failover.detection.last_reply import LastReply
-from threefold.features.failover.detection.monitor_report import (
+from threefold.features.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
+from threefold.features.failover.detection.sentinel import changes
+from threefold.features.failover.detection.site_detector import AwakeClock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.errors import Damaged
+from threefold.protect.sites.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,
@@ -19,11 +24,6 @@ from threefold.features.failover.detection.monitor_report import (
     encode,
     key_of,
 )
-from threefold.features.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
-from threefold.features.failover.detection.sentinel import changes
-from threefold.features.failover.detection.site_detector import AwakeClock
-from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged
 
 KEYRING = Keyring(bytes(32))
 NONCE = bytes(range(12))

@@ -19,12 +19,7 @@ from tests.support.failover.situations import (
 )
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import DISK_FULL_BYTES
-from threefold.features.failover.detection.monitor_report import (
-    PostgresObservation,
-    ProbeResult,
-    ServerCondition,
-    WriteWait,
-)
+from threefold.protect.sites.monitor_report import PostgresObservation, ProbeResult, ServerCondition, WriteWait
 
 BOTH = {"beside": WELL, "third": WELL}
 BEFORE = Sight(20, WELL, BOTH)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from threefold.features.failover.failover_policy import AdvisedAction, ClusterSeen, StandbyReadiness, advise
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches, SwitchStep
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches, SwitchStep
 
 READY = StandbyReadiness(ready=True)
 FULL = (StepKind.ORDERED, StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING, StepKind.PROTECTED)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from threefold.features.failover.switching.files_site_rule import why_idle
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches, SwitchStep
+from threefold.protect.sites.files_site_rule import why_idle
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches, SwitchStep
 
 
 def _switch(to: str, host: str | None, *, promoted: bool = True, without_files: bool = False) -> Switch:

@@ -23,20 +23,20 @@ from tests.support.waiting import Polls
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId, SiteDiagnoser
-from threefold.features.failover.detection.monitor_report import (
+from threefold.features.failover.detection.monitoring_session import MonitoringSession
+from threefold.features.failover.detection.postgres_monitor import PostgresMonitor
+from threefold.features.failover.detection.site_detector import AwakeClock
+from threefold.features.failover.detection.store_monitor import read_reports
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.protect.sites.monitor_report import (
     MonitorReport,
     PostgresObservation,
     ProbeResult,
     ServerCondition,
     WriteWait,
 )
-from threefold.features.failover.detection.monitoring_session import MonitoringSession
-from threefold.features.failover.detection.postgres_monitor import PostgresMonitor
-from threefold.features.failover.detection.postgres_probe import PostgresProbe
-from threefold.features.failover.detection.site_detector import AwakeClock
-from threefold.features.failover.detection.store_monitor import read_reports
-from threefold.kernel.clock import SystemClock
-from threefold.kernel.crypto.keys import Keyring
+from threefold.protect.sites.postgres_probe import PostgresProbe
 
 pytestmark = pytest.mark.slow
 

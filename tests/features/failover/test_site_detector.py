@@ -14,8 +14,8 @@ from tests.support.failover.situations import DARK, GONE, STALLED, STARTING, STO
 from tests.support.sampling import sampled
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.features.failover.detection.monitor_report import PostgresObservation, ProbeResult
 from threefold.features.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
+from threefold.protect.sites.monitor_report import PostgresObservation, ProbeResult
 
 words = st.sampled_from(list(ProbeResult))
 sights_of_primary = st.one_of(

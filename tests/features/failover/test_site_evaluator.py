@@ -6,10 +6,10 @@ from typing import Any
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.failover_policy import AdvisedAction, StandbyReadiness
 from threefold.features.failover.site_evaluator import SiteEvaluator
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.standby.machine_fit import OPEN_ANYWAY
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.report import discard_event
+from threefold.protect.sites.switch_steps import Switches
 from threefold.recover.folder.marker import MARKER
 
 

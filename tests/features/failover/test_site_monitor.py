@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from tests.support.failover.situations import DARK, GONE, STARTING, WELL
-from threefold.features.failover.detection.monitor_report import PostgresObservation, ProbeResult, ServerCondition
 from threefold.features.failover.detection.postgres_monitor import representative
+from threefold.protect.sites.monitor_report import PostgresObservation, ProbeResult, ServerCondition
 
 OLD, NEW = replace(WELL, timeline=1), replace(WELL, timeline=2)
 REPLICA = replace(OLD, condition=ServerCondition.STANDBY)

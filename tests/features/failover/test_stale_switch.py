@@ -11,10 +11,10 @@ from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, next_poll
-from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
-from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, agent_named
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, write_agent
+from threefold.protect.sites.stale_switch import StaleSwitchMonitor
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind, Switch, agent_named
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.store_status import Format
 

@@ -17,8 +17,8 @@ from threefold.features.failover.states import (
     next_state,
     state_after,
 )
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep, may_follow
 from threefold.kernel.errors import Refused
+from threefold.protect.sites.switch_steps import StepKind, Switch, SwitchStep, may_follow
 
 
 def _switch(number: int, *kinds: StepKind, planned: bool = False) -> Switch:

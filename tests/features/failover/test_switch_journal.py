@@ -11,9 +11,9 @@ import pytest
 from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import forever
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import CreateResult, Gone, Unknown

@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 
 from tests.support.failover.samples import leader_status, switch_until
-from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switching.switch_request import (
     Expected,
     SwitchRequest,
@@ -17,10 +16,11 @@ from threefold.features.failover.switching.switch_request import (
     describe,
     expected_time,
 )
-from threefold.features.failover.switching.switch_steps import Active, StepKind, Switch, Switches, SwitchStep
 from threefold.features.failover.switching.switch_words import warnings_before
 from threefold.kernel.errors import Refused
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import Active, StepKind, Switch, Switches, SwitchStep
 
 NOW = datetime(2026, 11, 30, tzinfo=UTC)
 OFFICE_ACTIVE = Active("office", switch_number=0, step="", under_way=False)

@@ -13,7 +13,9 @@ from typing import Any
 import pytest
 
 from tests.support.sampling import sampled
-from threefold.features.failover.switching.step_consensus import (
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.errors import Damaged
+from threefold.protect.sites.step_consensus import (
     Decided,
     DecisionStores,
     Unclear,
@@ -25,7 +27,7 @@ from threefold.features.failover.switching.step_consensus import (
     read_settled,
     read_switches,
 )
-from threefold.features.failover.switching.switch_steps import (
+from threefold.protect.sites.switch_steps import (
     StepKind,
     Switch,
     Switches,
@@ -36,8 +38,6 @@ from threefold.features.failover.switching.switch_steps import (
     key_of,
     may_follow,
 )
-from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.requests import Create, FanOut, Pause, Read, Request
 from threefold.storage.quorum.store_status import Format

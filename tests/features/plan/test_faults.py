@@ -15,7 +15,6 @@ from tests.support.storage.documents import FailingStore, three_stores
 from tests.support.storage.stored_data import CLOCK, KEYRING
 from threefold.features.calls.call_switch import CallLog, CallSwitch
 from threefold.features.calls.switch_record import CallRecord
-from threefold.features.failover.switching.switch_steps import Switch, Switches
 from threefold.features.plan import call_rules, failure_entries, incident_timeline
 from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.mirror import Mirror
@@ -25,6 +24,7 @@ from threefold.features.plan.site import PlanSite, SiteDeps
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.kernel.crypto.wrapped_keys import Passphrase
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.protect.sites.switch_steps import Switch, Switches
 from threefold.storage.keys.unwrap import unwrap_from_stores
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold_crm.readiness.incidents.measures import measure

@@ -25,13 +25,13 @@ from tests.support.sites.incident_readings import (
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.features.calls.switch_record import CallRecord
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.plan import call_rules, failure_entries, incident_timeline, plan_copies, plan_documents
 from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.plan_copies import ServerPosition
 from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.features.plan.web.plan_visit import with_phone_links
 from threefold.kernel.errors import Unavailable
+from threefold.protect.sites.switch_steps import Switches
 from threefold.settings.sections.web_sections import PlanSection
 from threefold_crm.readiness.incidents import measures
 

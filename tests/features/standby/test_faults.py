@@ -7,8 +7,6 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep
 from threefold.features.failover.switching.switch_words import why_waiting
 from threefold.features.standby.differences import address_notes
 from threefold.features.standby.position import StandbyPosition
@@ -16,6 +14,8 @@ from threefold.features.standby.replay_watch import ReplayFails, ReplayWatch
 from threefold.health.monitor.site_faults import of_standbys
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import StepKind, Switch, SwitchStep
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 AGENT = SiteAgentStatus(

@@ -46,7 +46,7 @@ import asyncio, os, signal, sys
 from pathlib import Path
 from tests.support.sites.protect_process import Site
 from tests.support.sites.warm_standby import standby_manager
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.settings.sections.sections import load
 config, data, port, login, doing, after = sys.argv[1:]

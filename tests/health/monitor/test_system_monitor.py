@@ -10,7 +10,6 @@ import pytest
 from tests.support.monitoring.simulation import KEYRING, NAMES, WAITING, Node, World, world
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import outlast
-from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.health.facts import fact_cache
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.site_faults import Archiver, SiteFaults
@@ -18,6 +17,7 @@ from threefold.health.monitor.source_fault import SourceFault
 from threefold.kernel.clock import SystemClock
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LEADER
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, write_agent
 from threefold.storage.stores.health import HealthBook
 from threefold.upkeep.scrub.scrub_record import ScrubRecord, write_record
 

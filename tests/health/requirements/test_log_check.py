@@ -8,7 +8,7 @@ from threefold.health.requirements import log_check
 from threefold.health.requirements.log_check import LogCheck, _of_failed_read, check_log
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.output.finding import Severity
-from threefold.settings.components import primary_of
+from threefold.protect.components import primary_of
 
 
 async def _check(here: Site, switch: int = 0) -> LogCheck:

@@ -12,7 +12,6 @@ from rich.console import Console
 
 from threefold.cli.status import check, view
 from threefold.cli.status.all_systems import systems_lines
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.files_condition import WantedSet, assess_files, with_files
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection
 from threefold.health.status.json_form import systems_json
@@ -23,6 +22,7 @@ from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.files_beacon import AgentStatus, FilesProblem, SetStatus
 from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.sites.switch_steps import Switches
 
 NOW, NAME = datetime(2026, 1, 1, tzinfo=UTC), "threefold_files"
 WANTED = WantedSet("attachments", "/files", NAME, waits=True)

@@ -18,7 +18,7 @@ from threefold.health.status import collector as status
 from threefold.health.status.json_form import status_json
 from threefold.host.init.create import create_home
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
-from threefold.settings.components import open_unchecked
+from threefold.protect.components import open_unchecked
 from threefold.settings.home import Home
 
 

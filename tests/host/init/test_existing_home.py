@@ -22,7 +22,8 @@ from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.start_obstacles import obstacles
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.settings import components, deployment_reader
+from threefold.protect import components
+from threefold.settings import deployment_reader
 from threefold.settings.home import Home
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

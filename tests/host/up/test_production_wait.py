@@ -12,7 +12,7 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.foreground import UpTerminal
 from threefold.host.up.production_check import ProductionCheck
 from threefold.kernel.errors import Refused
-from threefold.settings.components import primary_of
+from threefold.protect.components import primary_of
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
 

@@ -22,7 +22,7 @@ IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.c
 WITH_TYPES = (
     "threefold.features.drill.application",
     "threefold.features.drill.new_machine",
-    "threefold.features.failover.agent_beacon",
+    "threefold.protect.sites.agent_beacon",
     "threefold.features.standby.position",
     "threefold.features.undo.alerts.beacon",
     "threefold.health.monitor.faults",

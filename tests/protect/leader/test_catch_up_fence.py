@@ -23,11 +23,11 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import segment_name
+from threefold.protect.components import active_site_reader
 from threefold.protect.leader import leader_loop
 from threefold.protect.leader.catch_up_fence import FenceDeps, FencedLog, fence_for
 from threefold.protect.leader.replica_rules import Replica
 from threefold.protect.primary.primary_facts import STARTED_SQL
-from threefold.settings.components import active_site_reader
 from threefold.storage.quorum import degraded, kept_data
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 

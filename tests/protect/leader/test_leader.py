@@ -11,7 +11,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.storage.memory import MemoryStore
-from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
@@ -32,6 +31,7 @@ from threefold.protect.leader.production_gate import ProductionGate
 from threefold.protect.leader.stream import Durability, _Arrival
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
 from threefold.protect.reports import leader_beacon
+from threefold.protect.sites.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.storage.quorum import kept_data, object_keys
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import EarlierPart, Span, encode_start

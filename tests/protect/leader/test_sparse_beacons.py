@@ -15,7 +15,6 @@ from tests.support.failover.samples import leader_status
 from tests.support.sites.protect_process import VERB, Process, Site, site
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
-from threefold.features.failover.detection.monitor_report import ProbeResult
 from threefold.features.failover.detection.store_monitor import StoreMonitor
 from threefold.features.undo.alerts.log_follower import LogFollower
 from threefold.health.monitor.system_condition import condition_of
@@ -25,6 +24,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.components import Components
 from threefold.protect.leader.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.protect.leader.idleness import Idleness
 from threefold.protect.primary.commit_wait import CommitReport
@@ -32,7 +32,7 @@ from threefold.protect.reports import wake_up
 from threefold.protect.reports.leader_beacon import WAKE_S, LeaderStatus, StoreLine, read_leader, write_leader
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.store_writes import StoreWrites
-from threefold.settings.components import Components
+from threefold.protect.sites.monitor_report import ProbeResult
 from threefold.storage.stores.store import Unknown
 
 _NAMES = ("S1", "S2", "S3")

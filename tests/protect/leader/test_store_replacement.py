@@ -10,12 +10,12 @@ from tests.support.storage.joint_membership import FORMAT, JOINT, KEYRING, _Join
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING as STORED
 from tests.support.storage.stored_data import create_stored_data
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader import store_replacement
 from threefold.protect.leader.store_replacement import change_membership
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import encode_announcement, newest_announcement
 from threefold.storage.quorum.driver import Driver

@@ -9,9 +9,9 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Process, Site, commit_clients, site, until
 from tests.support.waiting import Polls
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.postgres.server.process import Server
-from threefold.settings.components import journal_of
+from threefold.protect.components import journal_of
+from threefold.protect.sites.switch_steps import StepKind
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import fence

@@ -11,10 +11,10 @@ import pytest
 from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.storage.memory import MemoryStore
 from threefold.features.failover.failover_wiring import lock_data_dir
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.kernel.errors import Refused
+from threefold.protect.components import journal_of
+from threefold.protect.sites.switch_steps import StepKind
 from threefold.recover.before.takeover_checks import refuse_during_switch
-from threefold.settings.components import journal_of
 from threefold.settings.sections.sections import Site
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key

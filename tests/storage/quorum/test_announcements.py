@@ -11,11 +11,11 @@ import pytest
 
 from tests.support.storage.memory import MemoryStore
 from tests.system.simulation.world import World, run_immediately
-from threefold.features.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
-from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput
+from threefold.protect.sites.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
+from threefold.protect.sites.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import encode_announcement, newest_announcement, put_announcement
 from threefold.storage.quorum.intake import StoreIntake

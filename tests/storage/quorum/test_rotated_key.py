@@ -7,13 +7,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.support.storage.memory import MemoryStore
-from threefold.features.failover.switching.step_consensus import DecisionStores, read_settled
-from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.leader_beacon import LEADER, read_leaders
+from threefold.protect.sites.step_consensus import DecisionStores, read_settled
+from threefold.protect.sites.switch_steps import StepKind, SwitchStep, encode, key_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode

@@ -14,9 +14,9 @@ from itertools import count
 from pathlib import Path
 
 from threefold.kernel.crypto.wrapped_keys import Passphrase
+from threefold.protect.components import Components, open_parts
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.succession import Succession, SuccessionCause
-from threefold.settings.components import Components, open_parts
 from threefold.settings.sections.sections import load
 from threefold.settings.stored_settings import put_settings, read_newest
 from threefold.storage.kinds import KINDS

@@ -17,7 +17,8 @@ from tests.support.failover.situations import AWAY, HOME, STORES, THIRD
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.last_reply import LastReply
-from threefold.features.failover.detection.monitor_report import (
+from threefold.features.failover.detection.site_detector import AwakeClock, SiteDetector
+from threefold.protect.sites.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,
@@ -25,7 +26,6 @@ from threefold.features.failover.detection.monitor_report import (
     ReportFreshness,
     ServerCondition,
 )
-from threefold.features.failover.detection.site_detector import AwakeClock, SiteDetector
 
 STEP_S = 0.1
 LOSS = 0.05

@@ -5,10 +5,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import StepKind, Switch, SwitchStep
 
 AT = "2026-11-30T03:00:00+00:00"
 _ORDER = ("ordered", "fenced", "promoting", "serving", "protected")

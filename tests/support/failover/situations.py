@@ -12,14 +12,14 @@ from typing import Final
 
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.features.failover.detection.monitor_report import (
+from threefold.features.failover.detection.site_detector import SiteDetector
+from threefold.protect.sites.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,
     ProbeResult,
     ServerCondition,
 )
-from threefold.features.failover.detection.site_detector import SiteDetector
 
 TICK: Final = 0.25  # all times are multiples of it, so that sums are exact
 STORES: Final = ("S1", "S2", "S3")

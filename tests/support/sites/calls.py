@@ -16,7 +16,7 @@ from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.features.calls.call_switch import CallSwitch
 from threefold.features.calls.calls_wiring import call_switch_of
 from threefold.features.calls.switch_record import CallRecord, Centre
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.settings.sections.sections import Settings, load
 from threefold_crm.demo.telephone import KamailioSystem, find_kamailio, telephone_system
 

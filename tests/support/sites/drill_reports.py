@@ -19,7 +19,7 @@ from threefold.features.drill import drill_result as facts
 from threefold.features.drill.drill_result import DrillCheck, DrillResult
 from threefold.features.drill.reports.archive import KeptReport, ReportArchive
 from threefold.features.drill.reports_wiring import archive_of
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import load
 
 MASTER = bytes(range(32))

@@ -9,13 +9,13 @@ from typing import Any
 from uuid import UUID
 
 from threefold.features.calls.switch_record import CallRecord
-from threefold.features.failover.agent_beacon import SiteAgentStatus
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches, SwitchStep
 from threefold.features.plan import call_rules, failure_entries, incident_timeline
 from threefold.features.plan.failure_entries import SiteFacts
 from threefold.features.plan.incident_timeline import Ids, Incident, IncidentEntry
 from threefold.features.plan.plan_copies import ServerPosition
 from threefold.features.plan.stored_plan import ExportReading
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches, SwitchStep
 
 IDS = Ids(UUID(int=1))
 START = datetime(2026, 3, 10, 9, tzinfo=UTC)

@@ -30,10 +30,10 @@ from tests.support.waiting import HANG_S, Failed, Polls, TimedOut, delay, next_p
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_size, segment_name
+from threefold.protect.components import Components, open_parts
 from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
 from threefold.recover.folder.marker import MARKER
-from threefold.settings.components import Components, open_parts
 from threefold.settings.sections.sections import load
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal

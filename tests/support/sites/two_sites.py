@@ -23,11 +23,11 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
 from tests.support.waiting import TimedOut
-from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
-from threefold.features.failover.switching.switch_steps import Switch
 from threefold.host.up.shutdown import stop_agent
 from threefold.postgres.server.process import Server
-from threefold.settings.components import journal_of
+from threefold.protect.components import journal_of
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, read_agent
+from threefold.protect.sites.switch_steps import Switch
 
 HOME, AWAY, THIRD = "karachi", "eu", "third"
 
@@ -36,7 +36,7 @@ DIES = (
     """
 import os
 from threefold.features.failover.switching import switch
-from threefold.features.failover.switching.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_journal import SwitchJournal
 when, at = os.environ["DIE_AT"].split(":")
 propose, to_serving = SwitchJournal.propose, switch.to_serving
 async def dying(self, about, kind, **facts):

@@ -22,7 +22,7 @@ from threefold.features.standby.standby_runner import StandbyPlace
 from threefold.features.standby.warm_standby import Standby
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import fence

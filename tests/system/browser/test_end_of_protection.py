@@ -31,7 +31,7 @@ from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, outlast, until
 from threefold.features.console.shown_systems import CURRENT_S
 from threefold.health.status.collector import read_protection
-from threefold.settings.components import open_unchecked
+from threefold.protect.components import open_unchecked
 from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

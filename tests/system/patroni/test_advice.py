@@ -15,8 +15,8 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.processes import VERB, Process
 from tests.support.waiting import TimedOut, observe, until
-from threefold.features.failover.agent_beacon import read_agent
 from threefold.postgres.server.process import Server
+from threefold.protect.sites.agent_beacon import read_agent
 
 pytestmark = pytest.mark.slow
 NAMES = "synchronous_standby_names"

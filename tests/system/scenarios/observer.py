@@ -17,10 +17,10 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.waiting import next_poll
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.errors import ThreefoldError
-from threefold.settings.components import Components, open_parts
+from threefold.protect.components import Components, open_parts
+from threefold.protect.sites.switch_journal import SwitchJournal
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.store import ObjectStore, Page
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threefold.features.failover.switching.switch_steps import StepKind, Switches
+from threefold.protect.sites.switch_steps import StepKind, Switches
 
 
 def active_switch_number(switches: Switches) -> int:

@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 from tests.system.simulation.active_site import active_switch_number, switch_in_progress
 from tests.system.simulation.wal import ORIGIN, Primary, Timeline
 from tests.system.simulation.world import Execution, Process
-from threefold.features.failover.switching.step_consensus import read_switches
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.protect.sites.step_consensus import read_switches
+from threefold.protect.sites.switch_steps import Switches
 from threefold.storage.quorum import (
     deferred_entries,
     leader_change,

@@ -20,9 +20,9 @@ from tests.system.simulation.store_replacement import Operator
 from tests.system.simulation.switching import Agent, promoted
 from tests.system.simulation.wal import ORIGIN, Primary, Timeline
 from tests.system.simulation.world import STORES, Faults, World
-from threefold.features.failover.switching.step_consensus import DecisionStores
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.protect.sites.step_consensus import DecisionStores
 from threefold.storage.quorum import walked_entries
 from threefold.storage.quorum.line_budget import LineLimits
 from threefold.storage.quorum.log_walk import LogState

@@ -1,6 +1,6 @@
 """Switches to another site: an agent that orders, fences and promotes, and a process that abandons switches.
 
-The tested decisions are production code (failover/switching/step_consensus.py, quorum/leader_change.py). The agent
+The tested decisions are production code (protect/sites/step_consensus.py, quorum/leader_change.py). The agent
 takes the steps of failover/switching/switch.py. At the same time the old primary, its leader and competing leaders keep
 running, with delays. None of them may acknowledge anything beyond the end of the log that the switch has fixed.
 """
@@ -14,17 +14,9 @@ from typing import TYPE_CHECKING, Any
 from tests.system.simulation.active_site import active_switch_number, switch_in_progress
 from tests.system.simulation.leader import PROCESS_TIMEOUT_S, Client
 from tests.system.simulation.wal import Primary, Timeline
-from threefold.features.failover.switching.step_consensus import decide, read_switches
-from threefold.features.failover.switching.switch_steps import (
-    StepKind,
-    Switch,
-    Switches,
-    SwitchStep,
-    encode,
-    key_of,
-    may_follow,
-)
 from threefold.kernel.errors import Fenced, NotFound
+from threefold.protect.sites.step_consensus import decide, read_switches
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches, SwitchStep, encode, key_of, may_follow
 from threefold.storage.quorum import leader_change, read_procedure, start
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.requests import Pause

@@ -24,7 +24,7 @@ from threefold.kernel.report import discard_event
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.server.process import Server
-from threefold.settings.components import site_of
+from threefold.protect.components import site_of
 from threefold.storage.stores.store import list_keys
 
 pytestmark = pytest.mark.usefixtures("earlier_postgresql_15")

@@ -19,7 +19,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.words import plural, together
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _LEVELS: Final = {Severity.OK: "fine", Severity.NOTE: "fine", Severity.CRITICAL: "failed"}  # any other: "warning"

@@ -26,9 +26,9 @@ from threefold.kernel.output.words import exact_duration
 from threefold.kernel.parsing.text_file import read_text, stripped
 from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
 from threefold.postgres.conninfo import database_name
+from threefold.protect.components import active_site_reader, open_parts, primary_of
 from threefold.protect.leader.production_choice import require_production
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.components import active_site_reader, open_parts, primary_of
 from threefold.settings.home import SUPERUSER, Home
 from threefold.settings.sections.desk_section import desk_url
 from threefold.settings.sections.sections import Settings

@@ -23,10 +23,10 @@ from threefold.host.up.leaving import primary_to_release, release_wait, released
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural
+from threefold.protect.components import primary_of
 from threefold.protect.guard.guard_process import stop_guard
 from threefold.protect.guard.guard_wiring import is_known_not_production
 from threefold.protect.leader.production_choice import withdraw_open_fork
-from threefold.settings.components import primary_of
 from threefold.settings.home import Home, superuser_of
 
 

@@ -31,7 +31,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.parsing.text_file import plain_blanks, read_text
-from threefold.settings.components import open_stores
+from threefold.protect.components import open_stores
 from threefold.settings.master_keys import load_keyring
 from threefold.settings.sections.sections import Settings
 

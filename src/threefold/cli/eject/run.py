@@ -13,9 +13,9 @@ from threefold.cli.eject.options import EjectOptions
 from threefold.cli.shared.terminal_format import facts_table
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
 from threefold.kernel.output.words import duration, plural, size
+from threefold.protect.components import Components
 from threefold.recover.eject.store_export import EjectResult
 from threefold.recover.eject.store_export import eject as write_out
-from threefold.settings.components import Components
 
 
 async def eject(given: EjectOptions) -> None:

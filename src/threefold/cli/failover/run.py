@@ -10,7 +10,6 @@ from rich.markup import escape
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress_bar import JsonProgress
-from threefold.features.failover.agent_beacon import BeaconWatch, read_agent
 from threefold.features.failover.failover_wiring import (
     lock_data_dir,
     site_files_of,
@@ -21,15 +20,16 @@ from threefold.features.failover.request_reader import cluster_warning, dry_run,
 from threefold.features.failover.switching import switch as procedure
 from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.switch import AbandonedError
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_request import check_request, order_facts, refusal
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, SwitchStep
 from threefold.features.failover.switching.switch_words import QUIET_S, acting_site, why_waiting
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
+from threefold.protect.components import Components, journal_of, site_of
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.site_paths import data_dir_of
-from threefold.settings.components import Components, journal_of, site_of
+from threefold.protect.sites.agent_beacon import BeaconWatch, read_agent
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind, Switch, SwitchStep
 from threefold.settings.sections.sections import Site
 
 _READ_INTERVAL_S: Final = 1.0

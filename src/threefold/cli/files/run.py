@@ -27,6 +27,7 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavai
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.words import plural, sentence, shown_path, size
 from threefold.kernel.parsing.time_text import read_moment
+from threefold.protect.components import Components
 from threefold.protect.files.restoring import browse
 from threefold.protect.files.restoring.browse import BrowsedEntry, SetSummary, full_name, milliseconds
 from threefold.protect.files.restoring.files_doubts import Doubts, doubts_of
@@ -36,7 +37,6 @@ from threefold.protect.files.restoring.restore_result import Restored, unstored_
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.wiring.referenced_sets import live_root_of, require_set
 from threefold.recover.plan.recovery_log import only_store
-from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 from threefold.storage.files import extended_attributes
 from threefold.storage.files.catalogue import Catalogue, open_catalogue

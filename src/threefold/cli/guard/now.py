@@ -17,6 +17,7 @@ from threefold.host.serving.guard_recorder import read_knowledge
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.components import open_unchecked, primary_of
 from threefold.protect.guard.background import guard_is_frozen, start_guard
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.guard.guard_process import guard_pid
@@ -27,7 +28,6 @@ from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.leader.production_choice import judge_despite
 from threefold.protect.primary.active_site import GUARD_SESSION
-from threefold.settings.components import open_unchecked, primary_of
 from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 40.0

@@ -18,9 +18,9 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Damaged
+from threefold.protect.components import open_parts
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.settings import master_keys
-from threefold.settings.components import open_parts
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.master_keys import key_file, replace_wrapped
 from threefold.settings.sections.sections import Settings

@@ -13,12 +13,12 @@ from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.terminal_format import moment, table
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.output.words import sentence, size
+from threefold.protect.components import Components
 from threefold.protect.reports.lost_data import DATABASE, FILES, Integrity
 from threefold.recover.before.first_questions import recovery_points_of
 from threefold.recover.before.recovery_points import RecoveryPoints, points_json
 from threefold.recover.plan.replay_plan import segment_begin, time_target
 from threefold.recover.point.after_upgrade import last_state_command
-from threefold.settings.components import Components
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent

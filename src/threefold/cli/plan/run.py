@@ -31,7 +31,7 @@ from threefold.features.plan.stored_plan import Saved, StoredPlan
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
 from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
-from threefold.settings.components import Components, open_parts
+from threefold.protect.components import Components, open_parts
 from threefold.ui.printing.document import Block, Document, DocumentTable, FactList, Paragraph
 
 _WIDTH: Final = 79

@@ -31,6 +31,15 @@ from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.process.child_process import python_command
 from threefold.kernel.process.start_mark import mark_start
 from threefold.kernel.report import log_event
+from threefold.protect.components import (
+    Components,
+    active_site_reader,
+    agent_lock,
+    journal_of,
+    named_stores,
+    open_parts,
+    write_requests,
+)
 from threefold.protect.leader.agent_process import AgentProgram, keep_agent
 from threefold.protect.leader.background_tasks import StartTask, background_tasks
 from threefold.protect.leader.draas_server import protect as protect_until
@@ -43,15 +52,6 @@ from threefold.protect.leader.stream import Durability
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.recover.estimate.estimate import Rates
-from threefold.settings.components import (
-    Components,
-    active_site_reader,
-    agent_lock,
-    journal_of,
-    named_stores,
-    open_parts,
-    write_requests,
-)
 from threefold.settings.master_keys import wrapped_key_if_needed
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import Membership, StoreReplacedError

@@ -30,7 +30,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence
 from threefold.kernel.parsing.time_text import check_not_repeated
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 
 _MAX_PROMPTS: Final = 4
 

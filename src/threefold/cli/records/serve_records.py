@@ -24,7 +24,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.report import log_event
 from threefold.postgres.conninfo import database_name
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import Settings, load
 from threefold.ui.web import web_server
 

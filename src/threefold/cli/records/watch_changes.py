@@ -24,7 +24,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.report import log_event
-from threefold.settings.components import Components, open_parts
+from threefold.protect.components import Components, open_parts
 from threefold.settings.sections.sections import load
 
 _NICENESS: Final = 10

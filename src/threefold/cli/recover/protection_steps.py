@@ -16,12 +16,12 @@ from threefold.host.init.from_stores.successor import has_source
 from threefold.host.up.up_lock import is_free
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.components import Components
 from threefold.protect.primary import manager_advice
 from threefold.protect.primary.cluster_manager import Manager, Tool
 from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.recover.plan.recovery_log import only_store
 from threefold.recover.request import RecoveryResult
-from threefold.settings.components import Components
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings

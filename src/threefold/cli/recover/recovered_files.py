@@ -28,6 +28,7 @@ from threefold.kernel.output.words import plural, shown_path, size
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.server.postmaster import postmaster_of
 from threefold.protect.applications.known_applications import may_lack_files
+from threefold.protect.components import Components
 from threefold.protect.files.later.outline import outline_of_large_set
 from threefold.protect.files.restoring.hold import RestoreHold, hold_file, read_hold, restored_to, write_hold
 from threefold.protect.files.restoring.restore_result import unstored_lines
@@ -38,7 +39,6 @@ from threefold.recover.files.set_restore import recover_files
 from threefold.recover.folder.running_mark import present
 from threefold.recover.plan.recovery_log import only_store
 from threefold.recover.sheet.machine_steps import IN_COMPOSE_HOWTO, compose_up
-from threefold.settings.components import Components
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.files.catalogue import Catalogue

@@ -20,6 +20,7 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import reading_superuser
 from threefold.cli.recover.recovered_files import EarlyStart, FilesOutcome, files_recovery
 from threefold.kernel.errors import Damaged, NotFound, Refused, Unavailable
+from threefold.protect.components import Components
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet
 from threefold.recover.folder.durable_writes import disk_errors
@@ -30,7 +31,6 @@ from threefold.recover.plan.recovery_log import only_store, open_quorum_log
 from threefold.recover.plan.targets import Latest, parse_target
 from threefold.recover.point.stored_histories import saved_choice
 from threefold.recover.reuse.outdated import has_committed, has_gone_on, recovered_moment, writes_log
-from threefold.settings.components import Components
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso_milliseconds
+from threefold.protect.components import Components, journal_of
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.before.takeover_checks import refuse_during_switch, refuse_unless_lost
@@ -42,7 +43,6 @@ from threefold.recover.plan.targets import Latest
 from threefold.recover.point.stored_histories import has_history
 from threefold.recover.recovery import recover as recover_now
 from threefold.recover.request import RecoveryRequest, StartOptions
-from threefold.settings.components import Components, journal_of
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import with_key

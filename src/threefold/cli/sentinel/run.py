@@ -12,12 +12,12 @@ from threefold.cli.sentinel.options import SentinelOptions
 from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.serve_systems import serve_systems
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
-from threefold.features.failover.detection.monitor_report import REPORT_INTERVAL_S
 from threefold.features.failover.detection.sentinel import run_sentinel
 from threefold.health.monitor.monitor_wiring import Monitors
 from threefold.kernel.errors import BadInput
 from threefold.kernel.report import log_event
-from threefold.settings.components import calm_gate, conninfo_of, open_parts
+from threefold.protect.components import calm_gate, conninfo_of, open_parts
+from threefold.protect.sites.monitor_report import REPORT_INTERVAL_S
 from threefold.settings.sections.sections import Settings
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")

@@ -22,13 +22,13 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.output import words
+from threefold.protect.components import primary_of
 from threefold.protect.guard import process_lock
 from threefold.protect.guard.guard_process import guard_pid
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import REMOVE_HOOK, drop_slot
 from threefold.protect.production.standing import ProductionRole
-from threefold.settings.components import primary_of
 from threefold.settings.home import Home
 
 _NOT_PRODUCTION: dict[ProductionRole | None, str] = {

@@ -19,7 +19,7 @@ from threefold.kernel import local_files
 if TYPE_CHECKING:
     from threefold.cli.shared.output import Output
     from threefold.kernel.crypto.wrapped_keys import Opener
-    from threefold.settings.components import Components
+    from threefold.protect.components import Components
     from threefold.settings.sections.sections import Settings
 
 # ruff: noqa: PLC0415 - the methods import what they need when a verb runs
@@ -179,7 +179,7 @@ class KeyOptions(SystemOptions):
         """Open the stores; prompts for the passphrase if necessary. ``verb``: see `open_parts`."""
         from threefold.cli.shared.common import ask_opener, naming_stopped_stores
         from threefold.cli.shared.lost_settings import naming_other_systems
-        from threefold.settings.components import open_parts
+        from threefold.protect.components import open_parts
 
         with naming_stopped_stores(self.settings):
             async with (

@@ -7,8 +7,8 @@ from rich.markup import escape
 from threefold.cli.shared.terminal_format import moment
 from threefold.cli.snapshot.options import SnapshotOptions
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.protect.components import Components, check_membership
 from threefold.protect.leader.production_choice import require_production
-from threefold.settings.components import Components, check_membership
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.revisions import original
 from threefold.upkeep.prune.pinning import Pinning

@@ -24,6 +24,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
+from threefold.protect.components import Components, active_site_reader, check_membership, conninfo_of
 from threefold.protect.leader.log_comparison import same_wal
 from threefold.protect.leader.production_choice import naming_successor, require_production
 from threefold.protect.production.primary_judgement import read_postmaster
@@ -35,7 +36,6 @@ from threefold.protect.snapshot.server_link import ServerLink, StandbyUnavailabl
 from threefold.protect.snapshot.settled import until_settled
 from threefold.protect.snapshot.snapshot_packer import SnapshotPace
 from threefold.protect.snapshot.take_snapshot import SnapshotInfo, take_snapshot
-from threefold.settings.components import Components, active_site_reader, check_membership, conninfo_of
 from threefold.settings.sections.snapshot_sections import snapshot_rate
 from threefold.storage.stores.reserve import keep_reserves
 from threefold.storage.vault.chunk_store import Vault

@@ -27,7 +27,7 @@ from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.open_files import raise_open_file_limit
-from threefold.settings.components import open_unchecked
+from threefold.protect.components import open_unchecked
 from threefold.settings.deployment_reader import deployment_of, ownership_of
 from threefold.settings.no_credentials import credential_remedies
 from threefold.settings.sections.sections import Settings

@@ -21,16 +21,16 @@ from threefold.host.systemd.folder_services import running_services
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import duration, size
+from threefold.protect.components import Components, named_stores
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.fill import AHEAD
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.protect.reports.wake_up import current_leader
-from threefold.settings.components import Components, named_stores
+from threefold.protect.sftp_markers import mark_new_member
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.no_credentials import keys_to_enter
 from threefold.settings.sections.sections import load
-from threefold.settings.sftp_markers import mark_new_member
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver

@@ -19,12 +19,12 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.version import version
+from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.production_choice import missing_take_over
 from threefold.protect.primary.commit_wait import Effect, effect_of
 from threefold.protect.registry.known_processes import COMMANDS, KnownProcess, lacking
 from threefold.protect.registry.registration import register
-from threefold.settings.components import Components
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.upgrade import upgrade_rules

@@ -13,6 +13,7 @@ from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailab
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural, sentence, size
+from threefold.protect.components import Components
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.verify_stored import (
     VerifyReport,
@@ -22,7 +23,6 @@ from threefold.recover.verify_stored import (
     verify_set,
     verify_stored,
 )
-from threefold.settings.components import Components
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import damage_text

@@ -19,7 +19,7 @@ from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.network.tls import client_context
-from threefold.settings.components import Components, open_parts
+from threefold.protect.components import Components, open_parts
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.values import is_address

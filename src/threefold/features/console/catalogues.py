@@ -10,8 +10,8 @@ from typing import Final, TypeVar
 
 from threefold.features.console.console_visit import Visit
 from threefold.kernel.errors import NotFound
+from threefold.protect.components import Components
 from threefold.protect.files.wiring.referenced_sets import require_set
-from threefold.settings.components import Components
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.file_version import is_safe
 from threefold.storage.files.set_stores import SetStores

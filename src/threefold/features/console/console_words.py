@@ -9,8 +9,8 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.health.status.status_words import StatusLine
+from threefold.protect.sites.switch_steps import StepKind
 
 
 class Term(NamedTuple):

@@ -10,12 +10,12 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.features.failover import failover_health
-from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.health.rules.cause_words import what_happened
 from threefold.health.rules.causes import Event, events_of
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.protect.primary.commit_wait import GOES_ON
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
 from threefold.storage.quorum.constants import QUORUM
 
 _RECEIVING: Final = frozenset({"streaming", "waiting-for-stores", "spooling"})

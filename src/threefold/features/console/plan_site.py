@@ -14,7 +14,7 @@ from threefold.features.plan.site import PlanSite
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
 

@@ -22,6 +22,7 @@ from threefold.health.rules.judged_sets import wanted_sets
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import check_not_repeated, clean, iso
+from threefold.protect.components import Components
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.recover.before.first_questions import points_of_all_parts
@@ -43,7 +44,6 @@ from threefold.recover.point.after_upgrade import programs_for
 from threefold.recover.point.history_question import HistoryFacts
 from threefold.recover.point.stored_histories import StoredHistories, read_open_fork
 from threefold.recover.wal.wal_feed import room_needed
-from threefold.settings.components import Components
 from threefold.storage.traffic.request_counts import Recovered
 from threefold.storage.traffic.traffic_recorder import read_record
 from threefold.storage.vault.chunk_store import Vault

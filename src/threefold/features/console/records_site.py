@@ -20,7 +20,7 @@ from threefold.features.undo.web import records_access, records_app
 from threefold.features.undo.web.records_jobs import JobRunner, OnDemandService, RecordsJob, error_json
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import load
 from threefold.ui.web import web_server
 

@@ -25,7 +25,7 @@ from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.output.words import first_line
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.settings.components import Components, named_stores, read_membership
+from threefold.protect.components import Components, named_stores, read_membership
 from threefold.settings.sections.sections import Settings
 
 T = TypeVar("T")

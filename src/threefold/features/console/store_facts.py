@@ -13,7 +13,7 @@ from threefold.features.console.console_visit import Visit
 from threefold.features.cost.measurements import bandwidth
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.store_status import read_store_statuses
 from threefold.storage.stores.store import Unknown

@@ -24,10 +24,10 @@ from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.price_table import providers_of, terms_of
 from threefold.features.cost.prices import Prices
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.health.requirements.activity import read_counters
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.settings.components import Components, active_site_reader, journal_of, store_configs
+from threefold.protect.components import Components, active_site_reader, journal_of, store_configs
+from threefold.protect.sites.switch_steps import StepKind
 from threefold.storage.stores.keeping_probe import late_freeing
 from threefold.storage.traffic.request_counts import FILES, LOG
 from threefold.storage.traffic.traffic_recorder import read_traffic

@@ -14,15 +14,15 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
-from threefold.features.failover.agent_beacon import read_agent
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.reports.leader_beacon import SILENCE_S
 from threefold.protect.reports.wake_up import current_leader
+from threefold.protect.sites.agent_beacon import read_agent
+from threefold.protect.sites.switch_journal import SwitchJournal
 from threefold.recover.folder.running_mark import is_present, watching
 from threefold.recover.point.protected_server import FRESH
 from threefold.storage.stores.store import ObjectStore

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from threefold.features.drill.reports.archive import ReportArchive
 from threefold.features.drill.reports.drill_schedule import DrillSchedule
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.settings.sections.sections import Settings
 
 

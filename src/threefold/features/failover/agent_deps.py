@@ -12,12 +12,12 @@ from threefold.features.failover.detection.monitor import Monitor
 from threefold.features.failover.failover_policy import FailoverPolicy
 from threefold.features.failover.switching.standby_manager import StandbyManager
 from threefold.features.failover.switching.switch import SwitchDeps
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import Active, Switch, Switches
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import Report
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import Active, Switch, Switches
 from threefold.storage.stores.store import ObjectStore
 
 # The last journal contents are discarded when the journal has been unreadable for longer than this.

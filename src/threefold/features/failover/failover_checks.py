@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import socket
 
-from threefold.features.failover.agent_beacon import wait_for_agent
-from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S, REPORT_INTERVAL_S
 from threefold.features.failover.detection.store_monitor import read_reports
 from threefold.features.failover.failover_readiness import FailoverReadiness
-from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
-from threefold.features.failover.switching.switch_steps import Switch
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import Report
 from threefold.postgres.sql import read_only_session
-from threefold.settings.components import Components, conninfo_of, journal_of
+from threefold.protect.components import Components, conninfo_of, journal_of
+from threefold.protect.sites.agent_beacon import wait_for_agent
+from threefold.protect.sites.monitor_report import CALM_INTERVAL_S, REPORT_INTERVAL_S
+from threefold.protect.sites.stale_switch import StaleSwitchMonitor
+from threefold.protect.sites.switch_steps import Switch
 
 _SERVING_CHECK_TIMEOUT_S = 2.0
 

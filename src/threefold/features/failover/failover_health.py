@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.health.status.status_words import StatusLine, Tone
 from threefold.health.status.system_status import Sites
 from threefold.kernel.output.words import duration, plural
+from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus
+from threefold.protect.sites.switch_steps import StepKind
 
 _MAX_PROBLEMS: Final = 3
 _ROLES: Final = {

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, Literal, Protocol
 
-from threefold.features.failover.switching.switch_steps import Active, StepKind, Switches
+from threefold.protect.sites.switch_steps import Active, StepKind, Switches
 
 FailoverPolicy = Literal["automatic", "confirm", "manual"]
 _CONFIRM: Final = "confirm with: threefold failover"

@@ -18,8 +18,6 @@ from threefold.features.failover.switching.files_agents import FilesAgents
 from threefold.features.failover.switching.site_files import SiteFiles, SiteSet
 from threefold.features.failover.switching.standby_manager import StandbyManager
 from threefold.features.failover.switching.switch import SwitchDeps
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import Active, Switch, agent_named
 from threefold.features.standby.files_copy import FilesCopy
 from threefold.features.standby.files_place import CopyPlace
 from threefold.features.standby.standby_restore import CopyDeps
@@ -34,6 +32,7 @@ from threefold.kernel.process.child_process import python_command
 from threefold.kernel.report import Report
 from threefold.postgres.hosts import LastPrimary
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.protect.components import Components, agent_lock, calm_gate, conninfo_of, journal_of
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.wiring.agent_wiring import set_stores
 from threefold.protect.files.wiring.files_secrets import all_excluded
@@ -43,6 +42,8 @@ from threefold.protect.leader.site_paths import data_dir_of
 from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import read_leader
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import Active, Switch, agent_named
 from threefold.protect.snapshot.needed_log import snapshot_log
 from threefold.protect.snapshot.server_configuration import record_server
 from threefold.protect.snapshot.settled import until_settled
@@ -50,7 +51,6 @@ from threefold.protect.snapshot.snapshot_packer import SnapshotPace
 from threefold.protect.snapshot.take_snapshot import take_snapshot
 from threefold.recover.files.files_moment import newest_moment
 from threefold.recover.plan.recovery_log import open_log_quickly
-from threefold.settings.components import Components, agent_lock, calm_gate, conninfo_of, journal_of
 from threefold.settings.file_paths import files_folder, moving_standbys, path_at
 from threefold.settings.master_keys import keyring_from, opener_of_environment
 from threefold.settings.sections.files_section import FileSet

@@ -5,14 +5,14 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from threefold.features.failover.agent_beacon import PERIOD_S, BeaconWatch, SiteAgentStatus, read_agent
 from threefold.features.failover.agent_deps import AgentDeps, JournalView
 from threefold.features.failover.deficiency import Deficiency, missing_redundancy
-from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S
 from threefold.features.failover.site_evaluator import SiteEvaluator
 from threefold.features.failover.states import SystemState
 from threefold.protect.reports.leader_beacon import SILENCE_S as LEADER_SILENCE_S
 from threefold.protect.reports.leader_beacon import read_leader
+from threefold.protect.sites.agent_beacon import PERIOD_S, BeaconWatch, SiteAgentStatus, read_agent
+from threefold.protect.sites.monitor_report import CALM_INTERVAL_S
 
 _VOTING: Final = frozenset({"voting", "behind"})
 

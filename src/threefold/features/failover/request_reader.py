@@ -14,9 +14,7 @@ from typing import Any, Final
 
 from threefold.features.drill.reports.drill_schedule import day_of
 from threefold.features.drill.reports.stored_reports import StoredReports
-from threefold.features.failover.agent_beacon import wait_for_agent
 from threefold.features.failover.switching.copy_id import is_promoted_copy
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_request import (
     Expected,
     SwitchRequest,
@@ -24,19 +22,21 @@ from threefold.features.failover.switching.switch_request import (
     describe,
     expected_time,
 )
-from threefold.features.failover.switching.switch_steps import Active
 from threefold.features.standby.standby_rules import choose_action
 from threefold.features.standby.warm_standby import inspect_folder
 from threefold.health.requirements.nodes import managed_nodes
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration
 from threefold.postgres.hosts import has_several
+from threefold.protect.components import Components, conninfo_of, site_of
 from threefold.protect.leader.site_paths import data_dir_of
 from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import PERIOD_S, SILENCE_S, LeaderStatus, find_leader, sequence
 from threefold.protect.reports.wake_up import may_wake, next_beacon, wake_by_stores
+from threefold.protect.sites.agent_beacon import wait_for_agent
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import Active
 from threefold.recover.folder.durable_writes import disk_errors
-from threefold.settings.components import Components, conninfo_of, site_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared, list_declarations
 from threefold.storage.quorum.period_keys import PERIODS

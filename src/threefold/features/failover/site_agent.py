@@ -13,9 +13,7 @@ import asyncio
 import os
 from typing import Final
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus, write_agent
 from threefold.features.failover.agent_deps import AgentDeps, JournalView
-from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S
 from threefold.features.failover.redundancy_watch import RedundancyWatch
 from threefold.features.failover.site_evaluator import SiteEvaluator
 from threefold.features.failover.site_role import SiteRole
@@ -24,6 +22,8 @@ from threefold.features.failover.upgrade_hold import UpgradeHold
 from threefold.kernel.errors import ThreefoldError
 from threefold.protect.leader.read_ahead import ReadAhead
 from threefold.protect.reports.store_writes import StoreWrites
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, write_agent
+from threefold.protect.sites.monitor_report import CALM_INTERVAL_S
 
 # Each poll costs a dozen small reads, which a provider bills: poll faster only while a switch is likely or under way.
 _JOURNAL_IDLE_INTERVAL_S: Final = 0.5

@@ -14,10 +14,10 @@ from threefold.features.failover.switching import switch as procedure
 from threefold.features.failover.switching.copy_id import is_promoted_copy, require_current
 from threefold.features.failover.switching.switch import AbandonedError
 from threefold.features.failover.switching.switch_request import copy_elsewhere
-from threefold.features.failover.switching.switch_steps import Active, StepKind, Switch
 from threefold.features.failover.upgrade_hold import UpgradeHold
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
+from threefold.protect.sites.switch_steps import Active, StepKind, Switch
 from threefold.recover.replay.indexes import NotOpened
 from threefold.storage.quorum.recovery_reader import read_extent
 

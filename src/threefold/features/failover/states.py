@@ -13,8 +13,8 @@ from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from typing import Final
 
-from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.errors import Refused
+from threefold.protect.sites.switch_steps import StepKind, Switch
 
 
 class SystemState(StrEnum):

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.installation import in_image
+from threefold.protect.components import agent_lock
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.marker import read_marker
-from threefold.settings.components import agent_lock
 from threefold.settings.sections.sections import Site
 
 

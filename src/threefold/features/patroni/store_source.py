@@ -16,8 +16,8 @@ from threefold.features.patroni.log_source import FenceRequest, LogView
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
+from threefold.protect.components import Components, active_site_reader, conninfo_of, open_parts
 from threefold.protect.leader.catch_up_fence import FenceDeps, fence_for, last_record_end
-from threefold.settings.components import Components, active_site_reader, conninfo_of, open_parts
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal

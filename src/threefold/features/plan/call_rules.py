@@ -12,10 +12,10 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.features.calls.switch_record import CallRecord, Centre
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.features.plan.failure_entries import SiteFacts, time_of
 from threefold.features.plan.incident_timeline import AUTOMATIC, Ids, Incident, IncidentEntry
 from threefold.kernel.output.words import sentence
+from threefold.protect.sites.switch_steps import StepKind
 
 CENTRES: Final = {"main": "the main centre", "second": "the second centre"}
 BY_AUTOMATIC: Final = "threefold"  # also the author of `CallSwitch.reapply`

@@ -15,13 +15,13 @@ from datetime import datetime, timedelta
 from itertools import count
 from typing import Final
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
 from threefold.features.failover.failover_policy import AdvisedAction
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches, SwitchStep
 from threefold.features.plan.incident_timeline import AUTOMATIC, Ids, Incident, IncidentEntry, incident_of
 from threefold.features.plan.plan_copies import Json
 from threefold.kernel.output.words import sentence
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches, SwitchStep
 
 SCENARIO: Final = "site-lost"
 STABLE_S: Final = 30.0  # a site that answers for this long has recovered

@@ -17,8 +17,8 @@ from threefold.features.plan.stored_plan import StoredLink, StoredPlan
 from threefold.health.status.collector import read_protection
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.report import Report
+from threefold.protect.components import Components, journal_of
 from threefold.protect.leader.production_choice import require_production
-from threefold.settings.components import Components, journal_of
 from threefold.ui.printing.protection_words import DrillVerdict, Level, StatusReason, measured_findings
 
 _Status = Callable[[], Awaitable[ProtectionStatus]]

@@ -8,15 +8,15 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
-from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus, read_agent
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.plan import failure_entries
 from threefold.features.plan.failure_entries import SiteFacts
 from threefold.features.plan.incident_timeline import IncidentEntry
 from threefold.features.plan.site import PlanSite
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.protect.reports.leader_beacon import read_leader
+from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus, read_agent
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import Switches
 
 _FULL_READ_S: Final = 300.0
 _SUSPICION_KEPT_FOR: Final = timedelta(minutes=2)

@@ -12,7 +12,7 @@ from threefold.features.undo.audit_trail import AuditTrail
 from threefold.features.undo.undo_session import LiveDatabase, RoleLogin
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.settings.components import Components, active_site_reader
+from threefold.protect.components import Components, active_site_reader
 from threefold.settings.sections.sections import Settings
 
 _ADDRESS: Final = {"host": "", "hostaddr": "", "port": "5432"}

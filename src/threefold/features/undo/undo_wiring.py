@@ -18,8 +18,8 @@ from threefold.features.undo.undo_session import RoleLogin, UndoSession
 from threefold.features.undo.write.transaction import Timeouts
 from threefold.kernel.errors import Refused
 from threefold.kernel.installation import CRM_INSTALL_HINT
+from threefold.protect.components import Components
 from threefold.protect.files.wiring.referenced_sets import live_sets
-from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 
 _LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/past_folders.py creates a private folder

@@ -13,11 +13,11 @@ from threefold.health.monitor import faults
 from threefold.health.rules.health_settings import setup_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.protect.components import open_parts, primary_of
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import APPLICATION_NAME, PrimaryAddress
 from threefold.protect.primary.commit_rules import our_standbys
 from threefold.protect.primary.commit_wait import PrimaryState
-from threefold.settings.components import open_parts, primary_of
 from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 13.0

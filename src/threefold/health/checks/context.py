@@ -8,10 +8,10 @@ from dataclasses import dataclass, field
 from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.checks.store_room import KeptOnServers
+from threefold.protect.components import Components
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.survival import Kept
-from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 
 

@@ -16,10 +16,10 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.applications.acceptance import meaningless, quoted
+from threefold.protect.components import Components
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import all_excluded, withheld
 from threefold.protect.reports.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
-from threefold.settings.components import Components
 from threefold.settings.file_paths import path_at
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings

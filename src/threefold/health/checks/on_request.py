@@ -20,12 +20,12 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.sql import read_only_session
 from threefold.protect.applications.acceptance import accepts, is_gap_key, quoted
+from threefold.protect.components import Components, active_site_reader, primary_of
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.check_results import OVERDUE, Check, Results, reported, updated
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader, sequence
 from threefold.protect.reports.survival import Kept
 from threefold.protect.reports.wake_up import CHECK_SESSION
-from threefold.settings.components import Components, active_site_reader, primary_of
 
 _LEADER_S: Final = 7.0  # until the leader has seen the request, run its checks, and written a beacon
 _CHECK_S: Final = 30.0

@@ -18,9 +18,9 @@ from threefold.health.requirements.recovery_machine import check_machines
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.process.start_mark import is_starting
+from threefold.protect.components import Components, active_site_reader, primary_of
 from threefold.protect.leader.site_paths import spool_of
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.settings.components import Components, active_site_reader, primary_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.vault.chunk_store import Vault
 

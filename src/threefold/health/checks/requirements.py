@@ -17,7 +17,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import duration
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.lock_proof import LockProof, probe_lock

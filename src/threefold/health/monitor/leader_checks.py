@@ -11,9 +11,9 @@ from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.monitor.check_runner import CheckRunner
 from threefold.health.monitor.system_monitor import SystemMonitor
 from threefold.health.rules.judged_sets import wanted_sets
+from threefold.protect.components import Components, primary_of
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.survival import Kept
-from threefold.settings.components import Components, primary_of
 from threefold.settings.sections.sections import Settings
 
 

@@ -29,10 +29,10 @@ from threefold.kernel.output.finding import Phrase
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.stop_mark import STOP_MARK
 from threefold.kernel.report import log_event
+from threefold.protect.components import Components, primary_of, warm_site
 from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.store_memory import recall
-from threefold.settings.components import Components, primary_of, warm_site
 from threefold.settings.sections.sections import Settings
 
 _BOOT_S: Final = 180.0

@@ -9,11 +9,11 @@ from datetime import datetime
 from math import inf
 from typing import Final
 
-from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus, read_agent
 from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.sql import read_only_session
+from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus, read_agent
 
 _MAX_INTERVAL_S: Final = 20.0
 _MAX_BEACON_AGE_S: Final = 5 * SILENCE_S  # by the clocks of two machines

@@ -12,7 +12,6 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.features.drill.reports_wiring import schedule_of
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.features.undo.alerts.beacon import read_state
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
@@ -57,6 +56,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.process.start_mark import is_starting
 from threefold.postgres.host_choice import HostState
 from threefold.postgres.hosts import has_several
+from threefold.protect.components import Components, named_stores, primary_of
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -72,10 +72,10 @@ from threefold.protect.reports.leader_beacon import LEADER, LeaderStatus, decode
 from threefold.protect.reports.lost_commits import Loss
 from threefold.protect.reports.store_memory import recall
 from threefold.protect.reports.stored_losses import StoredLosses
+from threefold.protect.sites.switch_steps import Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.recover.before.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
-from threefold.settings.components import Components, named_stores, primary_of
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver

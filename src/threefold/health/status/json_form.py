@@ -9,7 +9,6 @@ from typing import Any
 
 from threefold.features.drill.reports.drill_schedule import day_of
 from threefold.features.failover.states import SystemState, state_after
-from threefold.features.failover.switching.switch_steps import Switch, Switches
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line
 from threefold.health.rules.protection import Assessment, Protection, state_of
@@ -22,6 +21,7 @@ from threefold.kernel.output.json_value import json_value
 from threefold.protect.applications.left_out import LeftOut
 from threefold.protect.reports.leader_beacon import PACE_FIELDS, LeaderStatus, leader_record
 from threefold.protect.reports.lost_commits import Loss, LossCount
+from threefold.protect.sites.switch_steps import Switch, Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints, points_json
 from threefold.storage.vault.chunk_store import SnapshotCatalogue

@@ -19,8 +19,8 @@ from threefold.health.alerts.alerts_wiring import heartbeat_url, receivers_of
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.daemon_thread import in_own_thread
+from threefold.protect.components import Components
 from threefold.protect.registry import registration
-from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.beacons import decode_copies, list_beacons
 from threefold.storage.stores.fan_out import answers_before_deadline

@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.features.drill.reports.drill_schedule import DrillHistory, day_of
-from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.checks.site_stores import site_finding, stores_at_site
 from threefold.health.checks.survival import worth_saying
@@ -26,6 +25,7 @@ from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.words import sentence, together
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.survival import Survival
+from threefold.protect.sites.agent_beacon import SILENCE_S
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store

@@ -7,7 +7,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from threefold.features.failover.switching.switch_steps import Switches
 from threefold.health.rules.protection import GRAVEST, Assessment, Protection
 from threefold.health.status.collector import read_protection
 from threefold.health.status.system_status import ProtectionStatus, Sites
@@ -15,7 +14,8 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.settings.components import open_unchecked
+from threefold.protect.components import open_unchecked
+from threefold.protect.sites.switch_steps import Switches
 from threefold.settings.sections.system_files import load_system
 from threefold.storage.stores.clients import shared_clients
 

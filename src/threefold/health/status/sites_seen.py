@@ -7,17 +7,17 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus, read_agent
-from threefold.features.failover.switching.switch_steps import Active, Switches
 from threefold.health.monitor.site_faults import of_standbys
 from threefold.health.status.outside_watch import sentinel_hosts
 from threefold.health.status.status_memory import StatusMemory
 from threefold.health.status.system_status import Sites
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding
+from threefold.protect.components import Components, journal_of, warm_site
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.components import Components, journal_of, warm_site
+from threefold.protect.sites.agent_beacon import SiteAgentStatus, read_agent
+from threefold.protect.sites.switch_steps import Active, Switches
 from threefold.settings.sections.sections import Settings, Site
 
 

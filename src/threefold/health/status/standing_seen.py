@@ -10,6 +10,7 @@ from threefold.health.rules.protection import Protection
 from threefold.health.status.standing_form import StandingSeen, only_here_reason, original_reason
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import ThreefoldError
+from threefold.protect.components import Components, primary_of
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.leader.production_choice import judge_despite, open_fork_hint, standing_reason
@@ -20,7 +21,6 @@ from threefold.protect.production.primary_judgement import judge_primary
 from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.lost_commits import LossCount
-from threefold.settings.components import Components, primary_of
 from threefold.settings.sections.sections import Settings
 
 _COUNT_TIMEOUT_S = 20.0

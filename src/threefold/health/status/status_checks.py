@@ -20,9 +20,9 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding
 from threefold.protect.applications.known_applications import Application
 from threefold.protect.applications.left_out import LEFT_OUT, NOT_RECOGNISED, Coverage, LeftOut
+from threefold.protect.components import Components
 from threefold.protect.reports.check_results import Check, InStatus, is_within, reported, updated
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.components import Components
 from threefold.storage.files.set_stores import stored_sets
 from threefold.upkeep.prune.store_clocks import MAX_DIFFERENCE_S
 

@@ -12,13 +12,12 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from threefold.features.failover import agent_beacon
-from threefold.features.failover.switching import switch_steps
 from threefold.health.status.recent import RecentAnswers
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.sites import agent_beacon, switch_steps
 from threefold.protect.snapshot import damaged_pages
 from threefold.storage.quorum import upgrade_notice
 from threefold.storage.quorum.constants import QUORUM, STORES

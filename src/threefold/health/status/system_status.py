@@ -7,8 +7,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
-from threefold.features.failover.agent_beacon import SILENCE_S, SiteAgentStatus
-from threefold.features.failover.switching.switch_steps import Active, Switches
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line, whole_backlog
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, StoreSeen
@@ -25,6 +23,8 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.line_report import Backlog
 from threefold.protect.reports.lost_commits import Loss, LossState
 from threefold.protect.reports.survival import Survival
+from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus
+from threefold.protect.sites.switch_steps import Active, Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.estimate.current_estimate import NO_FILES, RecoveryOutlook, ReportedFiles

@@ -27,10 +27,10 @@ from threefold.postgres.login_refusal import SOCKET, access_line, is_by_access_r
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
 from threefold.postgres.sql import read_only_session
+from threefold.protect.components import active_site_reader, open_parts, primary_of
 from threefold.protect.primary.agent_links import STAND_IN
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.recover.folder.system_id import system_id
-from threefold.settings.components import active_site_reader, open_parts, primary_of
 from threefold.settings.home import Home
 
 _NAME: Final = "threefold up"  # never a standby's name: commits could wait for this connection

@@ -29,6 +29,7 @@ from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso
 from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report, log_event
+from threefold.protect.components import Components, active_site_reader
 from threefold.protect.leader.snapshot_process import run_at_low_priority, snapshot_is_running
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
@@ -45,7 +46,6 @@ from threefold.recover.estimate.replay_limit import (
     recent,
 )
 from threefold.recover.plan.replay_plan import segment_begin
-from threefold.settings.components import Components, active_site_reader
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 

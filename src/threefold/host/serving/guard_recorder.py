@@ -24,6 +24,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
+from threefold.protect.components import Components, active_site_reader, open_unchecked, primary_of, with_members
 from threefold.protect.guard.folder import Period
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
@@ -36,7 +37,6 @@ from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.production.stored_chain import StoredChain, records_on
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import SILENCE_S, find_leader, read_leader
-from threefold.settings.components import Components, active_site_reader, open_unchecked, primary_of, with_members
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.period_keys import place_of

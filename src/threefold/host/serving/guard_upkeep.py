@@ -16,6 +16,7 @@ from typing import Final
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
+from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import guard_files, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.primary import Session
@@ -29,7 +30,6 @@ from threefold.protect.production.standing import explanation
 from threefold.protect.production.succession import Chain
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
-from threefold.settings.components import Components
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.degraded import concerns

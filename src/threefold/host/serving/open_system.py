@@ -19,7 +19,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.settings.components import Components, named_stores, open_stores, store_configs
+from threefold.protect.components import Components, named_stores, open_stores, store_configs
 from threefold.settings.master_keys import keyring_from, load_keyring, opener_of_environment
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.system_files import load_system

@@ -22,11 +22,11 @@ from threefold.kernel.parsing.time_text import iso
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import log_event
+from threefold.protect.components import Components, primary_of
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.recover.sheet.reaching_stores import certificates_of
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, has_sheet, refresh_sheet
 from threefold.recover.sheet.server_facts import read_server
-from threefold.settings.components import Components, primary_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.desk_section import CA_FILE, KEY_FILE
 from threefold.settings.sections.sections import Settings, load_tables

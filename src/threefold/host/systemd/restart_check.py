@@ -24,7 +24,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.hints import as_typed
 from threefold.kernel.output.user_shell import calling_shell, naming_settings
 from threefold.postgres.binaries import ServerAccount
-from threefold.settings.components import primary_of, store_configs
+from threefold.protect.components import primary_of, store_configs
 from threefold.settings.master_keys import keyring_from, opener_of_environment
 from threefold.settings.sections.sections import Settings, load
 

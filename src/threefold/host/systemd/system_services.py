@@ -35,10 +35,10 @@ from threefold.kernel.errors import BadInput, Fenced
 from threefold.kernel.installation import require_crm
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
+from threefold.protect.components import site_of
 from threefold.protect.files.watching.watch_limit import advised_watches
 from threefold.protect.guard.guard_wiring import guard_folder
 from threefold.protect.leader.site_paths import data_dir_of
-from threefold.settings.components import site_of
 from threefold.settings.console_folder import STATE_DIR, console_folder_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.file_paths import files_folder, folders_written_at

@@ -16,8 +16,8 @@ from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.systemd.system_settings import load_variables
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.protect.components import Components, active_site_reader, open_parts, primary_of
 from threefold.protect.primary.active_site import APPLICATION_NAME
-from threefold.settings.components import Components, active_site_reader, open_parts, primary_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.connecting.caller import connecting_as
 from threefold.storage.stores.connecting.connection_policy import CallerRole

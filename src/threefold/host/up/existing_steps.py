@@ -49,13 +49,13 @@ from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.process.planned import SetUpMark
 from threefold.postgres.hosts import has_several
 from threefold.protect.applications.recognition import recognise
+from threefold.protect.components import primary_of
 from threefold.protect.files.wiring.files_rows import references_by_database
 from threefold.protect.primary import manager_advice as advice
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.recover.before.lone_store import lone_store_refusal
 from threefold.recover.folder.running_mark import is_present
-from threefold.settings.components import primary_of
 from threefold.settings.home import Home, admin_option
 from threefold.storage.server.server_process import create_bucket
 

@@ -34,9 +34,9 @@ from threefold.kernel.installation import CRM_INSTALL_HINT
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.components import open_unchecked
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet
-from threefold.settings.components import open_unchecked
 from threefold.settings.home import Home
 
 _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds

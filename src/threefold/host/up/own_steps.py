@@ -44,7 +44,7 @@ from threefold.host.up.up_lock import up_is_service
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.notes import Detail
-from threefold.settings.components import primary_of
+from threefold.protect.components import primary_of
 
 _POLL_S: Final = 0.5
 

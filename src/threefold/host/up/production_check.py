@@ -13,6 +13,7 @@ from threefold.host.up.flow import UpDialogue
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.protect.components import open_unchecked, primary_of, with_members
 from threefold.protect.leader.production_choice import (
     choose_as_production,
     decide_open_fork,
@@ -26,7 +27,6 @@ from threefold.protect.production.primary_judgement import Judgement, judge_prim
 from threefold.protect.production.standing import is_chosen
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.components import open_unchecked, primary_of, with_members
 from threefold.settings.home import Home
 
 _POLL_S: Final = 2.0

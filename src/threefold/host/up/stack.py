@@ -42,11 +42,11 @@ from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.server.process import Server
+from threefold.protect.components import agent_lock
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.destination import refuse_running
 from threefold.recover.plan.targets import Latest
-from threefold.settings.components import agent_lock
 from threefold.settings.home import Home
 from threefold.settings.sections.store_section import Store
 from threefold.storage.server.server_process import create_bucket

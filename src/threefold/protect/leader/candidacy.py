@@ -18,7 +18,7 @@ claims for the old site at any time:
 
 Nothing is therefore acknowledged beyond L for the old site, however slow a process is. Reading the journal *before* the
 claim would prove nothing, because the order and the fence could happen in between. The answer of a store that has lost
-its data does not count, neither here nor in failover/switching/step_consensus.py. tests/system/simulation/switching.py
+its data does not count, neither here nor in protect/sites/step_consensus.py. tests/system/simulation/switching.py
 simulates this argument and shows that it fails when a step is left out.
 
 **A new part of the log** begins where the primary cannot continue the log (continuity.py). Its first epoch takes the

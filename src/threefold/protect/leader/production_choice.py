@@ -12,6 +12,7 @@ from typing import Final
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.protect.components import Components, active_site_reader, open_parts, open_unchecked, primary_of
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
 from threefold.protect.leader.continuity import other_system
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -29,7 +30,6 @@ from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.production.succession import next_choice
 from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.settings.components import Components, active_site_reader, open_parts, open_unchecked, primary_of
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.recovery_reader import read_extent

@@ -1,6 +1,6 @@
 """The active site: the site whose PostgreSQL the DRaaS server protects.
 
-The journal of switches in the stores names it (features/failover/switching/switch_journal.py). The function that reads
+The journal of switches in the stores names it (protect/sites/switch_journal.py). The function that reads
 the journal is passed in, because `failover` is a layer above this one. A read before an epoch is claimed only says
 where to connect. The read between the take-over and slot 0 is part of the safety argument in candidacy.py.
 """

@@ -30,8 +30,6 @@ from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from threefold.features.failover import agent_beacon
-from threefold.features.failover.detection import monitor_report
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
@@ -44,6 +42,7 @@ from threefold.protect.registry.known_processes import COMMANDS, EARLIER_BUILDS,
 from threefold.protect.registry.registration import pid_of, runs_here
 from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.wake_up import current_leader
+from threefold.protect.sites import agent_beacon, monitor_report
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.stores.beacons import PREFIX, decode_copies, list_beacons, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.protect.components import Components, active_site_reader, primary_of
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader, sequence
 from threefold.protect.reports.wake_up import (
     OTHER_COPIES_S,
@@ -15,7 +16,6 @@ from threefold.protect.reports.wake_up import (
     wake_at_primary,
     wake_by_stores,
 )
-from threefold.settings.components import Components, active_site_reader, primary_of
 
 
 async def awake_leader(parts: Components, *, by_stores: bool = True) -> LeaderStatus | None:

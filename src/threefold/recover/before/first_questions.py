@@ -11,15 +11,16 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.features.failover.detection.monitor_report import ProbeResult
-from threefold.features.failover.detection.postgres_probe import PostgresProbe
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.dns import with_addresses
+from threefold.protect.components import Components, active_site_reader
 from threefold.protect.primary.commit_wait import CommitReport, Effect, effect_of
 from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader, sequence
 from threefold.protect.reports.lost_data import read_integrity
+from threefold.protect.sites.monitor_report import ProbeResult
+from threefold.protect.sites.postgres_probe import PostgresProbe
 from threefold.recover.before.recovery_points import (
     RecoveryPoints,
     last_lost_segment,
@@ -32,7 +33,6 @@ from threefold.recover.plan.targets import Latest
 from threefold.recover.point.point_doubts import limit_doubt
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer
 from threefold.recover.point.target_in_log import last_moment
-from threefold.settings.components import Components, active_site_reader
 from threefold.storage.quorum.recovery_reader import read_extent
 
 _TIMEOUT_S: Final = 3.0

@@ -8,7 +8,7 @@ from typing import Final
 
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.settings.components import open_stores
+from threefold.protect.components import open_stores
 from threefold.settings.no_credentials import how_to_give, lacks_credentials
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum import object_keys

@@ -10,8 +10,8 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.notes import Doubt
 from threefold.kernel.output.words import together
+from threefold.protect.components import Components
 from threefold.protect.reports.rollbacks import read_voters
-from threefold.settings.components import Components
 
 
 @asynccontextmanager

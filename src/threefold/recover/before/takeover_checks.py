@@ -6,9 +6,9 @@ from pathlib import Path
 
 from threefold.kernel.disk.file_lock import is_locked
 from threefold.kernel.errors import Refused
+from threefold.protect.components import Components, agent_lock, journal_of
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.server_settings.original_server import sign_of_life
-from threefold.settings.components import Components, agent_lock, journal_of
 
 
 async def refuse_during_switch(parts: Components, into: Path) -> None:

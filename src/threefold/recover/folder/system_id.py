@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 
 
 def system_id(parts: Components) -> str:

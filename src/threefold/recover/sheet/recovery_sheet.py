@@ -20,6 +20,7 @@ from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import find_binaries
+from threefold.protect.components import Components, primary_of
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.reports.store_memory import recall
 from threefold.recover.sheet.machine_steps import compose_up, needs_of, port_of
@@ -35,7 +36,6 @@ from threefold.recover.sheet.reaching_stores import (
 )
 from threefold.recover.sheet.release import release_steps
 from threefold.recover.sheet.server_facts import TIMEOUT_S, ServerFacts, read_server, with_databases
-from threefold.settings.components import Components, primary_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.stored_settings import read_newest

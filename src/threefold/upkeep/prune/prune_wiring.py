@@ -6,7 +6,7 @@ A module of its own, because most commands start faster without these imports.
 from __future__ import annotations
 
 from threefold.kernel.output.progress import Progress
-from threefold.settings.components import Components
+from threefold.protect.components import Components
 from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.address import is_loopback
 from threefold.storage.vault.retention import RetentionPolicy

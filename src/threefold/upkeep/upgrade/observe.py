@@ -12,7 +12,6 @@ from contextlib import closing
 from datetime import datetime
 from typing import Final
 
-from threefold.features.failover.agent_beacon import read_agent
 from threefold.features.managed_database.source_wiring import copy_condition
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
@@ -23,11 +22,12 @@ from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.wal.layout import parse_size
 from threefold.postgres.wal.timed_records import timed_records
+from threefold.protect.components import Components, active_site_reader, journal_of, primary_of
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.primary.commit_wait import problems
 from threefold.protect.reports.leader_beacon import read_leader, sequence
-from threefold.settings.components import Components, active_site_reader, journal_of, primary_of
+from threefold.protect.sites.agent_beacon import read_agent
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
 from threefold.storage.quorum.upgrade_notice import read_notice

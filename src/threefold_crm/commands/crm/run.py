@@ -20,7 +20,8 @@ from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.parsing.time_text import read_moment, read_time_of_day
 from threefold.kernel.process import log_format
 from threefold.kernel.report import log_event
-from threefold.settings import components, master_keys
+from threefold.protect import components
+from threefold.settings import master_keys
 from threefold.settings.sections.sections import CrmSettings, load, load_crm
 from threefold.settings.web_listener import certificate_of
 from threefold.ui.web.web_server import check_address, run_public

@@ -15,7 +15,7 @@ from tests.support.waiting import pass_midnight
 from threefold.features.drill.reports.report_verification import Selection, compare_with_stores, verify_files
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.kernel.errors import Unavailable
-from threefold.settings.components import open_parts
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import load
 from threefold.storage.quorum.documents import StoredDocuments
 

@@ -11,8 +11,8 @@ from unittest.mock import patch
 from tests.system.simulation.leader import Leader
 from tests.system.simulation.protocol_faults.patching import patched
 from tests.system.simulation.switching import Agent
-from threefold.features.failover.switching.switch_steps import StepKind, SwitchStep
 from threefold.kernel.errors import Fenced
+from threefold.protect.sites.switch_steps import StepKind, SwitchStep
 from threefold.storage.quorum import leader_change, read_procedure
 from threefold.storage.quorum.requests import Pause
 

@@ -33,6 +33,7 @@ from threefold.host.init.service_state import production_dir, service_state_dir
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.binaries import account
+from threefold.protect.components import Components, journal_of
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.before.takeover_checks import refuse_during_switch
 from threefold.recover.files.files_request import FilesRequest, only_files_remain
@@ -45,7 +46,6 @@ from threefold.recover.machine.first_checks import check_addresses, check_first,
 from threefold.recover.plan.targets import Latest, Target
 from threefold.recover.point.protected_server import FRESH
 from threefold.recover.point.stored_histories import has_history
-from threefold.settings.components import Components, journal_of
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.sections.sections import Settings, Site
 

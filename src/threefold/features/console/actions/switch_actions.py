@@ -21,12 +21,12 @@ from threefold.features.failover.failover_health import rebuild_command
 from threefold.features.failover.request_reader import cluster_warning, dry_run, read_request
 from threefold.features.failover.switch_host import is_carried_out_here, why_not_here
 from threefold.features.failover.switching.switch_request import SwitchRequest, health_evidence, refusal
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.features.failover.switching.switch_words import differences_text, remaining_steps
 from threefold.health.rules.health_settings import setup_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import sentence, size
-from threefold.settings.components import Components, journal_of, site_of
+from threefold.protect.components import Components, journal_of, site_of
+from threefold.protect.sites.switch_steps import StepKind
 
 _REASON: Final = "--reason=a person ordered it in the console"
 _UNTIL_SERVING: Final = "--until=serving"

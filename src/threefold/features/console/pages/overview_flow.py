@@ -9,13 +9,13 @@ from typing import Final
 from threefold.features.console.console_words import store_words
 from threefold.features.console.next_action import receives_changes
 from threefold.features.failover import failover_health
-from threefold.features.failover.agent_beacon import SILENCE_S
 from threefold.health.rules.protection import GRAVEST, Protection, state_of
 from threefold.health.status.copy_form import copy_state
 from threefold.health.status.status_words import TONES, Tone, store_state
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import duration, plural, size
 from threefold.protect.primary.commit_wait import Effect, effect_of
+from threefold.protect.sites.agent_beacon import SILENCE_S
 from threefold.storage.quorum.constants import QUORUM
 
 _OF_EFFECT: Final = {

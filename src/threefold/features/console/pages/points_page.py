@@ -20,12 +20,12 @@ from threefold.features.undo.alerts.beacon import read_state
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso
+from threefold.protect.components import Components, journal_of
 from threefold.recover.before.first_questions import points_of_all_parts
 from threefold.recover.before.log_activity import ActivityReader, LogActivity, Written
 from threefold.recover.before.recovery_points import RecoveryPeriod, RecoveryPoints, periods_of
 from threefold.recover.plan.recovery_log import opened_log
 from threefold.recover.plan.replay_plan import time_target
-from threefold.settings.components import Components, journal_of
 from threefold.storage.vault.manifest import Summary
 
 RANGES: Final = {

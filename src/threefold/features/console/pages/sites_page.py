@@ -11,15 +11,15 @@ from threefold.features.console.console_visit import SYSTEM, Visit, route
 from threefold.features.console.console_words import STEP_WORDS
 from threefold.features.console.next_action import ready_standby, seems_lost
 from threefold.features.failover import failover_health
-from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switch_host import is_carried_out_here
 from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.switch_request import bytes_behind
-from threefold.features.failover.switching.switch_steps import Switch, is_automatic
 from threefold.health.status.status_words import StatusLine
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.output.words import duration, size
 from threefold.protect.reports.leader_beacon import SILENCE_S
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import Switch, is_automatic
 from threefold.settings.sections.sections import Settings
 
 

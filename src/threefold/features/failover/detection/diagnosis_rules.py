@@ -30,8 +30,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.features.failover.detection.diagnosis import DiagnosisKind
-from threefold.features.failover.detection.monitor_report import ProbeResult, ServerCondition, WriteWait
 from threefold.features.failover.detection.site_observation import ALIVE_S, MonitorView, Observation, evidence_of, names
+from threefold.protect.sites.monitor_report import ProbeResult, ServerCondition, WriteWait
 from threefold.storage.quorum.constants import QUORUM
 
 # The probe's query usually takes milliseconds; users notice a delay of this length.

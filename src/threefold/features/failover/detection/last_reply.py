@@ -7,7 +7,7 @@ it resumes, in no defined order.
 
 from __future__ import annotations
 
-from threefold.features.failover.detection.monitor_report import ProbeResult
+from threefold.protect.sites.monitor_report import ProbeResult
 
 
 class LastReply:

@@ -22,17 +22,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from threefold.features.failover.detection import monitor_report
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.features.failover.detection.monitor_report import (
-    CALM_INTERVAL_S,
-    REPORT_INTERVAL_S,
-    LeaderObservation,
-    MonitorReport,
-    ProbeResult,
-    ServerCondition,
-)
 from threefold.features.failover.detection.monitoring_session import ServerState
 from threefold.features.failover.detection.postgres_monitor import WRITE_INTERVAL_S, PostgresMonitor, SiteMonitor
 from threefold.features.failover.detection.site_detector import AwakeClock, SiteDetector
@@ -45,6 +36,15 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.reports.leader_beacon import PERIOD_S, LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.store_writes import StoreWrites
+from threefold.protect.sites import monitor_report
+from threefold.protect.sites.monitor_report import (
+    CALM_INTERVAL_S,
+    REPORT_INTERVAL_S,
+    LeaderObservation,
+    MonitorReport,
+    ProbeResult,
+    ServerCondition,
+)
 from threefold.storage.stores.store import ObjectStore
 
 CALM_AFTER_S: Final = 30.0

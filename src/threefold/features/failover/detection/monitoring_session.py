@@ -24,14 +24,14 @@ from typing import Any, Final, LiteralString
 import psycopg
 from psycopg.pq import TransactionStatus
 
-from threefold.features.failover.detection.monitor_report import ServerCondition
-from threefold.features.failover.detection.postgres_probe import FULL, STARTING, PostgresProbe
 from threefold.kernel.network.deadline import shut_down
 from threefold.kernel.output.words import first_line
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.login_refusal import read_refusal
 from threefold.postgres.text_loader import with_text
+from threefold.protect.sites.monitor_report import ServerCondition
+from threefold.protect.sites.postgres_probe import FULL, STARTING, PostgresProbe
 
 APPLICATION_NAME: Final = "threefold sentinel"
 # From the kernel's struct tcp_info: tcpi_state, and tcpi_last_ack_recv in milliseconds.

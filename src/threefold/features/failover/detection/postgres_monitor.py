@@ -5,8 +5,8 @@ site.
 
 The probes, their interval, and their cost for the monitored server:
 
-- *An SSLRequest* (postgres_probe.py) every second, and twice a second while any probe fails. It costs a child
-  process of the postmaster that lives for about a millisecond.
+- *An SSLRequest* (protect/sites/postgres_probe.py) every second, and twice a second while any probe fails. It costs a
+  child process of the postmaster that lives for about a millisecond.
 - *A query* twice a second, over a persistent connection. It reads no table. If the query is not answered within
   `_CONNECTION_TIMEOUT_S`, a new connection replaces the old one. The old one is closed, unless the remote kernel still
   acknowledges data on it, which proves that the host runs (monitoring_session.py).
@@ -33,16 +33,11 @@ from typing import Any, Final
 import psycopg
 
 from threefold.features.failover.detection.last_reply import LastReply
-from threefold.features.failover.detection.monitor_report import (
-    PostgresObservation,
-    ProbeResult,
-    ServerCondition,
-    WriteWait,
-)
 from threefold.features.failover.detection.monitoring_session import MonitoringSession, ServerState, SessionFailed
-from threefold.features.failover.detection.postgres_probe import PostgresProbe
 from threefold.kernel.clock import Clock
 from threefold.postgres.hosts import split
+from threefold.protect.sites.monitor_report import PostgresObservation, ProbeResult, ServerCondition, WriteWait
+from threefold.protect.sites.postgres_probe import PostgresProbe
 
 QUERY_INTERVAL_S: Final = 0.5
 _SSL_REQUEST_INTERVAL_S: Final = 1.0

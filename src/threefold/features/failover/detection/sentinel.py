@@ -12,14 +12,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from threefold.features.failover.detection.monitor import Monitor
-from threefold.features.failover.detection.monitor_report import (
+from threefold.kernel.report import Report as LogReport
+from threefold.protect.sites.monitor_report import (
     MonitorReport,
     PostgresObservation,
     ProbeResult,
     ServerCondition,
     WriteWait,
 )
-from threefold.kernel.report import Report as LogReport
 
 _LOG_INTERVAL_S: Final = 1.0
 

@@ -29,14 +29,9 @@ from typing import Final
 
 from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts, diagnose
-from threefold.features.failover.detection.monitor_report import (
-    REPORT_INTERVAL_S,
-    LeaderObservation,
-    MonitorReport,
-    ProbeResult,
-)
 from threefold.features.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.features.failover.detection.site_observation import ANSWERS, MonitorView, Observation
+from threefold.protect.sites.monitor_report import REPORT_INTERVAL_S, LeaderObservation, MonitorReport, ProbeResult
 from threefold.storage.quorum.constants import QUORUM
 
 MAX_AWAKE_STEP_S: Final = 0.5

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
-from threefold.features.failover.detection.monitor_report import (
+from threefold.protect.sites.monitor_report import (
     LeaderObservation,
     PostgresObservation,
     ProbeResult,

@@ -15,14 +15,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from threefold.features.failover.detection import monitor_report
 from threefold.features.failover.detection.last_reply import LastReply
-from threefold.features.failover.detection.monitor_report import (
-    LeaderObservation,
-    MonitorReport,
-    ProbeResult,
-    ReportFreshness,
-)
 from threefold.features.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
@@ -31,6 +24,8 @@ from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.wake_up import request_wake_up
+from threefold.protect.sites import monitor_report
+from threefold.protect.sites.monitor_report import LeaderObservation, MonitorReport, ProbeResult, ReportFreshness
 from threefold.storage.stores.beacons import PREFIX as BEACONS
 from threefold.storage.stores.beacons import beacon_keys, decode_copies, list_beacons, read_beacon
 from threefold.storage.stores.connection_observer import CONNECTIONS

@@ -10,10 +10,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from threefold.features.failover.switching.switch_steps import Switch
 from threefold.features.standby.standby_folder import editing_standby
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.postgres.server.control import system_identifier_of
+from threefold.protect.sites.switch_steps import Switch
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import read_marker
 

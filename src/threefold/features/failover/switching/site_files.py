@@ -1,7 +1,8 @@
 """The application's files at the agent's site: copies while another site is active, and their agents after a switch.
 
 Only `complete` makes a copy fit for production, and it runs before ``promoting`` is decided. A files agent works only
-while its site is active (files_site_rule.py). So a folder has one writer, and no agent confirms for a stale one.
+while its site is active (protect/sites/files_site_rule.py). So a folder has one writer, and no agent confirms for a
+stale one.
 
 `confirming_agents` decides which files agents the commits of a new primary wait for. With ``strict``, they wait from
 the first write for the agents that the switch itself starts on complete copies. Any other agent may have been lost with

@@ -31,9 +31,7 @@ from typing import Any, Final, Protocol
 
 from threefold.features.failover.switching.copy_id import is_promoted_copy, mark_copy
 from threefold.features.failover.switching.site_files import FilesIncomplete, FilesLacking, SiteFiles, confirming_agents
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.features.failover.switching.switch_request import copy_elsewhere
-from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailable
@@ -44,6 +42,8 @@ from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.reports.leader_beacon import read_leader
 from threefold.protect.reports.rollbacks import read_voters
 from threefold.protect.reports.wake_up import request_wake_up
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind, Switch
 from threefold.recover.replay.start_server import Promoted
 from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.announcements import newest_announcement

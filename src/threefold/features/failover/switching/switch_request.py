@@ -20,13 +20,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus
-from threefold.features.failover.switching.switch_steps import Active, StepKind, Switch, is_automatic
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.words import duration, size
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in
 from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import Active, StepKind, Switch, is_automatic
 from threefold.recover.machine.lacks import LACKS
 
 _WARM_S: Final = 2.0  # measured in docs/explanation/performance.md

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from threefold.features.failover.agent_beacon import SiteAgentStatus
 from threefold.features.failover.switching.switch_request import SwitchRequest
-from threefold.features.failover.switching.switch_steps import StepKind, Switch
 from threefold.kernel.output.words import duration
+from threefold.protect.sites.agent_beacon import SiteAgentStatus
+from threefold.protect.sites.switch_steps import StepKind, Switch
 from threefold.recover.machine.lacks import LACKS
 
 QUIET_S: Final = 5.0  # most steps take less, and need no explanation

@@ -11,8 +11,8 @@ from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary, RoleAccess
 from threefold.host.init.from_stores.successor import ROLE_PASSWORD, change_dsn, follows_attack, is_recovered
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.protect.components import primary_of
 from threefold.protect.primary.active_site import APPLICATION_NAME
-from threefold.settings.components import primary_of
 from threefold.settings.home import REPLICATION_USER, Home, admin_option
 
 _OTHER_ROLES = (REPLICATION_USER, f"{REPLICATION_USER}_dr")

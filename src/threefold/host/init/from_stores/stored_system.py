@@ -14,7 +14,6 @@ from typing import Final
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.failover.switching.switch_journal import SwitchJournal
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores.given import GivenStore
 from threefold.kernel.clock import Clock, SystemClock
@@ -23,6 +22,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.protect.sites.switch_journal import SwitchJournal
 from threefold.recover.attack.attack_evidence import kept_systems
 from threefold.recover.before.find_systems import (
     NAME,

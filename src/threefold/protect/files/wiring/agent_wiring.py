@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Final
 
 from threefold.features.cost.price_table import terms_of
-from threefold.features.failover.switching.files_site_rule import why_idle
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import refresh_variables
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.protect.components import Components, check_membership, conninfo_of, journal_of, site_of, store_configs
 from threefold.protect.files.restoring.hold import check_hold, hold_file
 from threefold.protect.files.sources.bucket_source import BucketSource
 from threefold.protect.files.sources.folder_source import FolderSource
@@ -27,7 +27,7 @@ from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys, all_excluded, withheld
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
-from threefold.settings.components import Components, check_membership, conninfo_of, journal_of, site_of, store_configs
+from threefold.protect.sites.files_site_rule import why_idle
 from threefold.settings.file_paths import path_at
 from threefold.settings.no_credentials import key_variables
 from threefold.settings.sections.files_section import FileSet

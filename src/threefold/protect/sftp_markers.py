@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import together
-from threefold.settings.components import Components, config_of, open_stores
+from threefold.protect.components import Components, config_of, open_stores
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.object_keys import FORMAT

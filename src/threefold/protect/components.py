@@ -13,9 +13,6 @@ from dataclasses import dataclass, field, replace
 from itertools import combinations
 from pathlib import Path
 
-from threefold.features.failover.switching.stale_switch import StaleSwitchMonitor
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import StepKind
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
@@ -31,6 +28,9 @@ from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, slot_name
 from threefold.protect.registry.feature_registry import Registry
 from threefold.protect.registry.registration import registered
+from threefold.protect.sites.stale_switch import StaleSwitchMonitor
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind
 from threefold.settings.in_use import fingerprints
 from threefold.settings.master_keys import load_keyring
 from threefold.settings.no_credentials import (

@@ -22,7 +22,7 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.features.failover.detection.monitor_report import ProbeResult
+from threefold.protect.sites.monitor_report import ProbeResult
 
 _SSL_REQUEST: Final = (8).to_bytes(4, "big") + (80877103).to_bytes(4, "big")
 _PROTOCOL_3: Final = (196608).to_bytes(4, "big")

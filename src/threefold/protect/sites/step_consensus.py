@@ -35,9 +35,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.features.failover.switching.switch_steps import Switch, Switches, SwitchStep, check_order, decode, key_of
 from threefold.kernel.crypto.keys import Keyring, outdated_key_file
 from threefold.kernel.errors import Damaged, UnknownMasterKey
+from threefold.protect.sites.switch_steps import Switch, Switches, SwitchStep, check_order, decode, key_of
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.constants import QUORUM, STORES
 from threefold.storage.quorum.membership import StoreReplacedError

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, Switches
+from threefold.protect.sites.switch_steps import StepKind, Switch, Switches
 
 
 def why_idle(switches: Switches, *, first_site: str, site: str, sets: Collection[str], host: str | None) -> str:

@@ -16,13 +16,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from threefold.features.failover.agent_beacon import BeaconWatch, read_agent
-from threefold.features.failover.switching.switch_journal import SwitchJournal
-from threefold.features.failover.switching.switch_steps import StepKind, Switch, is_automatic
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import Report
+from threefold.protect.sites.agent_beacon import BeaconWatch, read_agent
+from threefold.protect.sites.switch_journal import SwitchJournal
+from threefold.protect.sites.switch_steps import StepKind, Switch, is_automatic
 from threefold.storage.stores.store import ObjectStore
 
 _CHECK_INTERVAL_S: Final = 1.0

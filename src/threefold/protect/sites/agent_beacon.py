@@ -11,11 +11,11 @@ from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
-from threefold.features.failover.detection.monitor_report import CALM_INTERVAL_S
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.majority import QUORUM
+from threefold.protect.sites.monitor_report import CALM_INTERVAL_S
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore, Unknown
 

@@ -12,8 +12,12 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final, TypeVar
 
-from threefold.features.failover.switching.step_consensus import Decided, DecisionStores, Void, decide, read_switches
-from threefold.features.failover.switching.switch_steps import (
+from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import nonce_from
+from threefold.kernel.errors import Refused, Unavailable
+from threefold.protect.sites.step_consensus import Decided, DecisionStores, Void, decide, read_switches
+from threefold.protect.sites.switch_steps import (
     Active,
     StepKind,
     Switch,
@@ -23,10 +27,6 @@ from threefold.features.failover.switching.switch_steps import (
     key_of,
     may_follow,
 )
-from threefold.kernel.clock import Clock
-from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import nonce_from
-from threefold.kernel.errors import Refused, Unavailable
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
