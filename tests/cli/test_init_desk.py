@@ -18,6 +18,7 @@ from tests.support.storage.sftp_servers import openssh
 from threefold.cli.init.desk_dialog import _asked, _object_to_shared_keys
 from threefold.cli.shared.output import Output
 from threefold.features.desk.desk_health import check_mail
+from threefold.features.registered import FEATURES
 from threefold.health.status.setup_list import setup_list
 from threefold.host.init.key_reach import other_system
 from threefold.kernel.errors import Refused
@@ -64,10 +65,10 @@ def test_the_mail_server_is_tested_with_the_sender_of_the_notices(tmp_path: Path
 def test_a_desk_is_watched_only_when_a_site_has_connected(tmp_path: Path) -> None:
     threefold("init", "desk", "--desk", f"http://localhost:{free_port(9)}", *ANSWERS.split(), cwd=tmp_path)
     settings = load(tmp_path / "desk/threefold.toml")
-    assert "watch" not in [each.key for each in setup_list(settings, None) if each.done]
+    assert "watch" not in [each.key for each in setup_list(settings, None, FEATURES) if each.done]
     (tmp_path / "desk/crm").mkdir()
     (tmp_path / "desk/crm/desk.json").write_text("{}")
-    assert "watch" in [each.key for each in setup_list(settings, None) if each.done]
+    assert "watch" in [each.key for each in setup_list(settings, None, FEATURES) if each.done]
 
 
 @pytest.mark.usefixtures("quick_passphrases")

@@ -33,7 +33,16 @@ def status_of(
     stores = tuple(
         StoreSeen(name, "voting", name not in silent, 60 if name in silent else 1, reason) for name in _NAMES
     )
-    sites = Sites(Switches().active("north"), Switches(), {}, {}, "")
+    sites = Sites(active=Switches().active("north"))
     assessment = judge(Core(commits, seen, stores), Surroundings()).whole
-    status = ProtectionStatus("crm", "north", NOW, assessment, sites, stores, leader, seen)
+    status = ProtectionStatus(
+        system="crm",
+        site="north",
+        at=NOW,
+        assessment=assessment,
+        sites=sites,
+        stores=stores,
+        leader=leader,
+        leader_seen=seen,
+    )
     return replace(status, **{"leader": replace(leader, stores=lines), "commits": commits, **more})

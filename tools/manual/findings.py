@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 from types import SimpleNamespace
-from typing import cast
+from typing import NoReturn, cast
 
 from tools.manual.tables import duration, table
 
+from threefold.features.registered import FEATURES
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
-from threefold.health.checks.finding_kinds import FINDING_KINDS, FindingKind
-from threefold.health.checks.job_checks import JobRecords
 from threefold.kernel.clock import SystemClock
-from threefold.protect.reports.check_results import Check
+from threefold.protect.components import Components
+from threefold.protect.reports.check_results import Check, FindingKind
 from threefold.settings.sections.sections import load_tables
 
 
@@ -23,8 +23,12 @@ def default_checks() -> list[Check]:
     tables = {"system": {"name": "example", "dsn": ""}, "keys": {"master": "file:none"}, "store": stores}
     settings = load_tables(Path("threefold.toml"), tables)
     parts = SimpleNamespace(settings=settings, clock=SystemClock(), stores={})
-    context = SimpleNamespace(settings=settings, parts=parts, records=cast("JobRecords", None), file=None)
-    return checks_of(cast("Context", context))
+    context = Context(parts=cast("Components", parts), primary=_not_open, read_fact=_not_open)
+    return checks_of(context, FEATURES)
+
+
+def _not_open(*_: object) -> NoReturn:
+    raise RuntimeError("the system of the reference is not open")
 
 
 def checks() -> str:
@@ -42,7 +46,7 @@ def _interval(check: Check) -> str:
 
 def findings() -> str:
     """Describe each kind of finding, in the order of the checks."""
-    rows = [_row(check, kind, FINDING_KINDS[kind]) for check in default_checks() for kind in check.kinds]
+    rows = [_row(check, kind, described) for check in default_checks() for kind, described in check.kinds.items()]
     return table(("finding", "check", "severity", "meaning"), rows)
 
 

@@ -314,6 +314,11 @@ def site_of(settings: Settings, name: str | None) -> Site:
     return found
 
 
+def site_dsn(settings: Settings, name: str) -> str | None:
+    """The DSN that the settings have for the site of that name, if any."""
+    return next((each.dsn for each in settings.sites() if each.name == name), None)
+
+
 def warm_site(settings: Settings) -> str:
     """The site at which the settings ask for a running standby; "" if there is none."""
     return settings.sites()[1].name if settings.recovery.standby == "warm" else ""

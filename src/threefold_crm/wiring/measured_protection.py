@@ -16,13 +16,15 @@ from datetime import datetime
 from math import inf
 from typing import Final
 
+from threefold.features.drill.drill_health import DrillStatus, drill_faults
 from threefold.features.failover.deficiency import Deficiency
-from threefold.features.undo.alerts.beacon import read_state
+from threefold.features.registered import FEATURES
+from threefold.features.undo.undo_health import WATCHER
+from threefold.health.facts.fact_cache import MAX_AGE_S, FactCache
+from threefold.health.facts.fact_table import access_of
 from threefold.health.status.collector import read_again
-from threefold.health.status.recent import MAX_AGE_S, RecentAnswers
 from threefold.health.status.status_memory import ChangeProbe, KeptLinks, StatusMemory
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.watcher import watcher_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
@@ -121,10 +123,10 @@ class CrmProtection:
                     await self._needed.wait()
                 began = self._clock.monotonic()
                 if parts := self._stores and self._stores.parts:
-                    recent = RecentAnswers(self._clock, MAX_AGE_S)
-                    memory = memory or StatusMemory(recent, links=links, probe=ChangeProbe(), is_permanent=True)
+                    facts = FactCache(self._clock, MAX_AGE_S)
+                    memory = memory or StatusMemory(facts=facts, links=links, probe=ChangeProbe(), is_permanent=True)
                     try:
-                        self.record(await read_again(parts, memory), began)
+                        self.record(await read_again(parts, FEATURES, memory), began)
                     except ThreefoldError as error:
                         self.record(error, began)
                 self._end_wait()
@@ -135,7 +137,7 @@ class CrmProtection:
         while await self._needed.wait():
             if parts := self._stores and self._stores.parts:
                 with suppress(ThreefoldError):
-                    alerts = watcher_of(await read_state(parts.stores, parts.keyring), self._clock.now()).alerts
+                    alerts = (await WATCHER.read(access_of(parts))).alerts
                     self._mass_changes = tuple(
                         MassChangeNotice(
                             each.id, datetime.fromisoformat(each.at), "; ".join([each.summary, *each.marks])
@@ -146,12 +148,13 @@ class CrmProtection:
 
 
 def _state_of(status: ProtectionStatus) -> ProtectionState:
-    cause, drills = _cause(status), status.drills
+    cause = _cause(status)
+    drills = status.detail(DrillStatus)
     return ProtectionState(
         Level(status.assessment.protection),
         _faults(status.assessment.reasons),
         waiting=cause if status.assessment.nobody_can_save else None,
-        drills=DrillVerdict(drills.history.passed_at, _faults(status.drill_faults)) if drills else None,
+        drills=DrillVerdict(drills.history.passed_at, _faults(drill_faults(status))) if drills else None,
         likely_cause=cause,
     )
 

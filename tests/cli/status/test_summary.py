@@ -11,11 +11,11 @@ from tests.support.statuses import NOW, status_of
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary
 from threefold.features.undo.alerts.beacon import WatchState
+from threefold.features.undo.undo_health import Watcher
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.judgement import Core, Setup, Surroundings, degraded, judge
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.system_status import SystemStatus
-from threefold.health.status.watcher import Watcher
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.notes import Doubt, StoreAway
@@ -51,9 +51,9 @@ def printed(capsys, monkeypatch):
     def show(status, notes=(), *, snapshots=1, folder=None, points=None):
         watcher = Watcher("watching", "", [], WatchState(""))
         outlook = RecoveryOutlook(SimpleNamespace(total=90), None, DEFAULT_RATES, (), None, False)
-        whole = SystemStatus(status, points or points_with(snapshots), watcher, outlook if snapshots else None)
+        whole = SystemStatus(status, points or points_with(snapshots), (watcher,), outlook if snapshots else None)
         if not any(each.answers for each in status.stores):
-            whole = SystemStatus(status, Unavailable("too few stores answer"), watcher)
+            whole = SystemStatus(status, Unavailable("too few stores answer"), (watcher,))
         Output().report({}, *summary.protection_lines(status, folder), *summary.other_lines(whole, notes))
         text = capsys.readouterr().out
         assert_plain(text, max_lines=None if status.assessment.reasons else 12)

@@ -20,7 +20,6 @@ from threefold.kernel.output.finding import Finding
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.sites.switch_steps import Switches
 from threefold.ui.printing.protection_words import Level
 from threefold_crm.model.serving_site import ProtectionState, ServingSite, WaitCause
 from threefold_crm.wiring import measured_protection as crm_protection
@@ -39,9 +38,19 @@ class _StoppedClock(SystemClock):
 def _status(state: str = "streaming", stores: int = 3, *problems: Finding) -> ProtectionStatus:
     leader = LeaderStatus(1, "", "", "", 1, 1, "", state, "", _SYSTEM, 1, Lsn(0), Lsn(0), "sync", 0.0)
     lines = tuple(StoreSeen(f"S{n}", "voting", n < stores, 0.0 if n < stores else 60.0) for n in range(3))
-    commits, seen, sites = Commits(problems), LeaderSeen(state, "", 0.0), Sites(None, Switches(), {}, {}, "")
+    commits, seen, sites = Commits(problems), LeaderSeen(state, "", 0.0), Sites()
     found = judge(Core(commits, seen, lines), Surroundings()).whole
-    return ProtectionStatus("crm", "", _CLOCK.now(), found, sites, lines, leader, seen, commits=commits)
+    return ProtectionStatus(
+        system="crm",
+        site="",
+        at=_CLOCK.now(),
+        assessment=found,
+        sites=sites,
+        stores=lines,
+        leader=leader,
+        leader_seen=seen,
+        commits=commits,
+    )
 
 
 def _shown(status: ProtectionStatus | BadInput, age_s: float = 0.0, system: int = _SYSTEM) -> ProtectionState:

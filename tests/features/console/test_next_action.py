@@ -31,9 +31,9 @@ from threefold.features.console.next_action import (
     Offers,
     offers_for,
 )
+from threefold.features.drill.drill_health import DrillStatus
 from threefold.features.drill.reports.drill_schedule import DrillHistory
 from threefold.health.rules.protection import LeaderSeen
-from threefold.health.status.drills import DrillStatus
 from threefold.health.status.several_systems import unknown_status
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import BadInput
@@ -47,7 +47,7 @@ def _switching(status: ProtectionStatus, step: str) -> ProtectionStatus:
 
 CASES: dict[str, tuple[ProtectionStatus, OfferedAction | None, list[OfferedAction]]] = {
     "protected": (PROTECTED, COPY, [DRILL]),
-    "never drilled": (replace(PROTECTED, drills=DrillStatus(DrillHistory(), None, ())), DRILL, [COPY]),
+    "never drilled": (replace(PROTECTED, details=(DrillStatus(DrillHistory(), None, ()),)), DRILL, [COPY]),
     "with a standby": (with_standby(PROTECTED), COPY, [DRILL, FAIL_OVER]),
     "no snapshot": (judged(snapshots=0), SNAPSHOT, [DRILL, COPY]),
     "one store down": (STORE_DOWN, STORES, [DRILL, COPY]),

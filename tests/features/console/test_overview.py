@@ -28,11 +28,11 @@ from threefold.features.console.pages.overview_flow import picture_of
 from threefold.features.console.pages.overview_page import charts_of
 from threefold.features.console.shown_systems import CURRENT_S
 from threefold.features.undo.alerts.beacon import Alert, WatchState
+from threefold.features.undo.undo_health import Watcher
 from threefold.health.rules.files_condition import WantedSet, assess_files
 from threefold.health.rules.protection import Commits, LeaderSeen
-from threefold.health.status.setup_list import SetupItem
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.watcher import Watcher
 from threefold.kernel.output.hints import Shell
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.wait_history import STEP_S, History
@@ -50,7 +50,10 @@ def _html(template: str, context: dict[str, Any], *, operator: bool = True) -> s
 def _overview(
     status: ProtectionStatus, watcher: Watcher | None = None, *, operator: bool = True, done: tuple = ()
 ) -> str:
-    setup = tuple(SetupItem("", "A goal", each, "A fact.", "threefold something", "a.md") for each in done)
+    setup = tuple(
+        SetupItem(key="", title="A goal", done=each, text="A fact.", command="threefold something", page="a.md")
+        for each in done
+    )
     given = overview_page.FromSettings(("north", "south"), True, setup)
     context = overview_page.context_of(status, given, None, watcher)
     return _html("overview_live.html", context, operator=operator)

@@ -27,7 +27,7 @@ from threefold.protect.sites.switch_steps import Switches
 from threefold.recover.folder.marker import MARKER
 from threefold.settings.sections.sections import Settings, Site, load
 
-NO_SWITCH = Sites(Switches().active("office"), Switches(), {}, {}, "")
+NO_SWITCH = Sites(active=Switches().active("office"))
 
 
 @pytest.fixture
@@ -42,7 +42,13 @@ def settings(tmp_path: Path) -> Settings:
 
 def _html(settings: Settings, *, operator: bool = True, **sites: Any) -> str:
     assessment = Assessment(Protection.UNKNOWN, protected=False, reasons=())
-    status = ProtectionStatus("crm", "office", datetime.fromisoformat(AT), assessment, replace(NO_SWITCH, **sites))
+    status = ProtectionStatus(
+        system="crm",
+        site="office",
+        at=datetime.fromisoformat(AT),
+        assessment=assessment,
+        sites=replace(NO_SWITCH, **sites),
+    )
     visit = SimpleNamespace(is_operator=operator, base="/link/s/crm", root="/link")
     return TEMPLATES.get_template("sites_live.html").render(context_of(status, settings), visit=visit)
 

@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from threefold.features.failover.failover_health import of_standbys
 from threefold.features.failover.switching.switch_words import why_waiting
 from threefold.features.standby.differences import address_notes
 from threefold.features.standby.position import StandbyPosition
 from threefold.features.standby.replay_watch import ReplayFails, ReplayWatch
-from threefold.health.monitor.site_faults import of_standbys
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.protect.sites.agent_beacon import SiteAgentStatus

@@ -6,11 +6,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.cli.status.view import _watcher_lines
 from threefold.features.undo.alerts.alert_rules import AlertRules
 from threefold.features.undo.alerts.beacon import WatchState
 from threefold.features.undo.records_results import TableCounts
-from threefold.health.status.watcher import watcher_of
+from threefold.features.undo.undo_health import watcher_lines, watcher_of
 from threefold.kernel.errors import Unavailable
 from threefold.settings.sections.alerts_section import AlertsSection
 
@@ -57,4 +56,4 @@ def _state(reported_s: int, checked_s: int, **more) -> WatchState:
 )
 def test_status_says_no_alert_only_while_the_watcher_works(seen, state) -> None:
     assert watcher_of(seen, NOW).state == state
-    assert ("no alert" in "".join(_watcher_lines(watcher_of(seen, NOW)))) == (state == "watching")
+    assert ("no alert" in "".join(map(str, watcher_lines(watcher_of(seen, NOW))))) == (state == "watching")

@@ -445,9 +445,10 @@ async def test_a_set_up_alarms_only_if_it_fails(office, end) -> None:
 async def test_a_set_up_that_ends_without_a_snapshot_alarms_but_the_first_scrub_has_time(office) -> None:
     leader = office.node()
     leader.monitor.sets_up = lambda: True
-    office.found = list(
-        faults.of_tasks(dict.fromkeys(("snapshot", "scrub"), float("inf")), {"snapshot": 9e4, "scrub": 1})
-    )
+    office.found = [
+        faults.of_job_age("snapshot", float("inf"), 9e4, "threefold snapshot"),
+        faults.of_job_age("scrub", float("inf"), 1, "threefold store scrub"),
+    ]
     assert await office.after(100) == []
     leader.monitor.sets_up = lambda: False
     assert await office.after(100) == ["snapshot began"]

@@ -15,8 +15,9 @@ from tests.support.monitoring.receivers import PASSWORD, UNKNOWN_ADDRESS, mail_s
 from tests.support.processes import Process
 from tests.support.token_server import USER, oauth_smtp, token_server
 from threefold.features.undo.alerts.beacon import Alert
+from threefold.features.undo.undo_health import MassChangeSender
 from threefold.health.alerts.alerts_wiring import channels_of
-from threefold.health.alerts.channels import MassChangeSender, deliver
+from threefold.health.alerts.channels import deliver
 from threefold.health.alerts.messages import trial_message
 from threefold.health.checks.receivers import check_connections, check_delivery
 from threefold.kernel.errors import BadInput

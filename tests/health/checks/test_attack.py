@@ -66,7 +66,7 @@ async def test_two_servers_that_keep_are_enough_and_a_store_that_has_stopped_is_
 async def test_the_leader_has_no_answer_until_each_store_has_given_one() -> None:
     async with site() as env, env.parts() as parts:
         file = SettingsFile(env.config, parts.settings, lambda _: None)
-        context = Context(parts, lambda: pytest.fail("no primary is needed"), records=None, file=file)
+        context = Context(parts=parts, primary=lambda: pytest.fail("no primary is needed"), read_fact=None, file=file)
 
         async def unknown() -> list[str]:
             return [each.id for each in await check_keeping(context) if each.severity is Severity.UNKNOWN]

@@ -10,8 +10,8 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from threefold.health.checks import conditional_create, disks, receivers, unlogged
 from threefold.health.checks.job_checks import JobChecks
-from threefold.health.facts.fact_table import NEVER, Snapshots
-from threefold.health.status.recent import RecentAnswers
+from threefold.health.facts.fact_cache import FactCache
+from threefold.health.facts.fact_table import NEVER, SCRUB_TIME, SNAPSHOTS, Snapshots
 from threefold.health.status.status_checks import read_findings
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
@@ -56,8 +56,8 @@ def test_many_unlogged_tables_share_a_finding_unless_they_are_accepted() -> None
 @pytest.mark.parametrize(("days", "faults"), [(1, []), (3, ["snapshot"]), (41, ["snapshot", "scrub"])])
 async def test_jobs_become_overdue_also_if_they_have_never_run(days: int, faults: list[str], scrubbed_at) -> None:
     snapshots = Snapshots(None, ((datetime.now(UTC) - timedelta(days=days)).timestamp(),))
-    records = Mock(snapshots=AsyncMock(return_value=snapshots), scrub_time=AsyncMock(return_value=scrubbed_at))
-    checks = JobChecks(records, {"snapshot": 2 * 86400, "scrub": 40 * 86400}, None, SystemClock()).all()
+    read_fact = AsyncMock(side_effect={SNAPSHOTS: snapshots, SCRUB_TIME: scrubbed_at}.get)
+    checks = JobChecks(read_fact, {"snapshot": 2 * 86400, "scrub": 40 * 86400}, SystemClock()).all()
     results = {each.name: await each.run() for each in checks if each.name in {"snapshot", "scrub"}}
     assert [each.id for each in reported(results)] == faults
 
@@ -69,14 +69,14 @@ async def test_jobs_become_overdue_also_if_they_have_never_run(days: int, faults
 async def test_the_status_keeps_a_finding_of_the_leader_unless_it_knows_better(mode, error, stays) -> None:
     fault = Finding("room", Severity.WARNING, "full")
     check = Check("room", "", AsyncMock(return_value=[], side_effect=error), ("room",), in_status=mode)
-    found = await read_findings([check], Mock(checks={"room": (fault,)}), RecentAnswers(SystemClock()), 60)
+    found = await read_findings([check], Mock(checks={"room": (fault,)}), FactCache(SystemClock()), 60)
     assert found == (fault,) * stays
 
 
 async def test_a_snapshot_with_a_future_date_hides_no_overdue_one() -> None:
     times = tuple((datetime.now(UTC) + timedelta(days=days)).timestamp() for days in (-3, 365))
-    records = Mock(snapshots=AsyncMock(return_value=Snapshots(None, times)))
-    check, *_ = JobChecks(records, {"snapshot": 2 * 86400}, None, SystemClock()).all()
+    read_fact = AsyncMock(return_value=Snapshots(None, times))
+    check, *_ = JobChecks(read_fact, {"snapshot": 2 * 86400}, SystemClock()).all()
     assert [each.id for each in await check.run() if each.is_fault] == ["snapshot"]
 
 

@@ -1,4 +1,4 @@
-"""The checks give their findings exactly the severities that finding_kinds.py describes for the manual."""
+"""The checks give their findings exactly the severities that their entries describe for the manual."""
 
 import inspect
 import re
@@ -9,7 +9,9 @@ from itertools import product
 import pytest
 from tools.manual.findings import default_checks
 
+from threefold.features.calls import calls_health
 from threefold.features.desk import desk_health
+from threefold.features.drill import drill_health
 from threefold.health.checks import (
     access_rules,
     clock,
@@ -25,7 +27,6 @@ from threefold.health.checks import (
     store_room,
     unlogged,
 )
-from threefold.health.checks.finding_kinds import FINDING_KINDS
 from threefold.health.monitor import faults
 from threefold.health.requirements import rules
 from threefold.kernel.output.finding import Finding, Severity
@@ -34,6 +35,8 @@ from threefold.protect.applications import left_out
 from threefold.protect.reports import line_report, lost_data, survival
 from threefold.protect.reports.check_results import is_within, updated
 from threefold.upkeep.lost_data.integrity_findings import integrity_findings
+
+FINDING_KINDS = {kind: described for check in default_checks() for kind, described in check.kinds.items()}
 
 # The code that makes each kind. Its source is read, so that a severity counts even if no test reaches its branch.
 MAKERS = {
@@ -46,9 +49,9 @@ MAKERS = {
     desk_health._away: ["desk-away"],
     desk_health.check_mail: ["desk-mail"],
     disks: ["own-disk", "primary-disk"],
-    faults._of_failed_drill: ["drill-failed"],
+    drill_health._of_failed_drill: ["drill-failed"],
     faults.of_damage: ["damaged-pages"],
-    faults.of_tasks: ["snapshot", "scrub", "drill"],
+    faults.of_job_age: ["snapshot", "scrub", "drill"],
     forecast: ["role", "slots", "certificate"],
     left_out: ["left-out/database", "left-out/folder", "left-out/keys", "left-out/elsewhere", "left-out/set"],
     line_report.too_slow: ["line-slow"],
@@ -57,7 +60,7 @@ MAKERS = {
     receivers: ["alerts", "alerts-unreachable"],
     replica_order: ["sort-order"],
     requirements._lock_severity: ["lock"],
-    requirements.check_calls: ["calls"],
+    calls_health.check_calls: ["calls"],
     rules._safety_of_pages: ["fsync", "full-page-writes"],
     rules._contents: ["invalid-indexes"],
     store_files: ["store-file"],
@@ -99,4 +102,6 @@ def shown() -> list[Finding]:
 @pytest.mark.parametrize("kind", FINDING_KINDS)
 def test_a_check_reports_exactly_the_described_severities(kind: str, shown: list[Finding]) -> None:
     reported = {each.severity for each in shown if is_within(each.id, [kind])}
-    assert reported == set(FINDING_KINDS[kind].severities), "correct finding_kinds.py, or add a new kind to MAKERS"
+    assert reported == set(FINDING_KINDS[kind].severities), (
+        "correct the entry of its check, or add a new kind to MAKERS"
+    )

@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.monitoring.simulation import Node, World, world
 from threefold.health.alerts import heartbeat
+from threefold.health.facts.fact_table import SNAPSHOTS
 from threefold.health.monitor import check_runner
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
@@ -146,7 +147,7 @@ async def test_the_heartbeat_names_warnings_and_pauses_for_worse(
         """The simulated system has no snapshot, which would pause the heartbeat."""
 
     monkeypatch.setattr(heartbeat, "call_heartbeat", call)
-    monkeypatch.setattr("threefold.health.facts.fact_cache.read_snapshots", unknown)
+    monkeypatch.setitem(vars(SNAPSHOTS), "read", unknown)
     leader = Leader(world)
     leader.answer, leader.monitor.heartbeat = [finding], heartbeat.Heartbeat(str, 10)
     await world.after(5)

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.monitoring.simulation import KEYRING, NAMES, Link, Node, World, world
+from threefold.features.registered import FEATURES
 from threefold.health.monitor.monitor_wiring import Monitors
 from threefold.kernel.errors import BadInput
 from threefold.settings.sections.sections import load
@@ -32,7 +33,7 @@ class FailingProcess:
         self.error: Exception | None = BadInput("the primary rejected the password")
         self.open_stores = 0
         self._world, self._settings = world, load(folder / "crm.toml")
-        self.task = asyncio.create_task(self._run(Monitors(process, self)))
+        self.task = asyncio.create_task(self._run(Monitors(process, self, FEATURES)))
         world.tasks.append(self.task)
 
     def publishing(self, samples, not_ready, system):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from tests.support.storage.memory import MemoryStore
+from threefold.features.registered import FEATURES
 from threefold.health.monitor.loss_watch import TRANSACTIONS, UNDECIDED, LossWatch
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
@@ -26,7 +27,10 @@ class TwoEarlierParts(StoredLosses):
 
 async def test_a_marked_part_is_unknown_then_open_then_accepted() -> None:
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
-    stored, watch = TwoEarlierParts(stores, Keyring(bytes(32)), SystemClock()), LossWatch(discard_event)
+    stored, watch = (
+        TwoEarlierParts(stores, Keyring(bytes(32)), SystemClock()),
+        LossWatch(FEATURES.losses, discard_event),
+    )
     leader = SimpleNamespace(part=2)
 
     async def seen(*open_faults: str) -> tuple[object, object, dict[str, bool]]:

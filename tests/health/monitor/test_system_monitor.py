@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from tests.support.monitoring.simulation import KEYRING, NAMES, WAITING, Node, World, world
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import outlast
-from threefold.health.facts import fact_cache
+from threefold.features.drill.drill_health import DRILLS
+from threefold.features.failover.failover_health import StandbyWatch
+from threefold.features.managed_database.source_health import CopyWatch
+from threefold.health.facts.fact_cache import FactCache, RefreshPace
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.monitor.site_faults import Archiver, SiteFaults
-from threefold.health.monitor.source_fault import SourceFault
+from threefold.health.monitor.leader_watch import Watched
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.leader_beacon import LEADER
 from threefold.protect.sites.agent_beacon import SiteAgentStatus, write_agent
@@ -139,11 +142,11 @@ async def test_an_idle_leader_reads_the_drills_at_each_refresh(monkeypatch: pyte
         reads.append(access)
         return object()
 
-    monkeypatch.setattr(fact_cache, "read_drills", read_drills)
+    monkeypatch.setitem(vars(DRILLS), "read", read_drills)
     stores, clock = {name: MemoryStore(name) for name in NAMES}, SystemClock()
-    facts, access = fact_cache.SlowFacts(clock), StoreAccess(stores, KEYRING, HealthBook(NAMES), clock)
+    facts, access = FactCache(clock), StoreAccess(stores, KEYRING, HealthBook(NAMES), clock)
     for _ in range(2):
-        await facts.refresh(access, lambda: asyncio.sleep(0), 300, idle_since=0)
+        await facts.refresh(DRILLS, RefreshPace(300, idle_since=0), access)
         await outlast(300)
     assert len(reads) == 2
 
@@ -175,22 +178,20 @@ async def test_a_newer_copy_in_a_store_that_returns_does_not_revive_a_dead_leade
     assert observer.state() == "unprotected"
 
 
-async def test_a_source_that_cannot_be_measured_has_no_finding() -> None:
-    results = [()]
+async def test_a_source_that_cannot_be_measured_has_no_finding(monkeypatch: pytest.MonkeyPatch) -> None:
+    results = [Mock(faults=(Finding("source", Severity.CRITICAL, "the copy receives no changes"),))]
 
-    async def measure(site):
+    async def read_copy(*_):
         return results.pop()
 
-    source = SourceFault(measure, 0)
+    monkeypatch.setattr("threefold.features.managed_database.source_health.read_copy", read_copy)
+    source = CopyWatch(Mock(sites=tuple), 0)
     with pytest.raises(IndexError):
-        await source.run(lambda: "primary", SystemClock())
-    assert source.findings == []
+        await source.run(Mock, SystemClock())
+    assert source.newest == Watched()
 
 
-async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatch) -> None:
-    async def no_archiver(dsn, timeout_s):
-        return Archiver([])
-
+async def test_a_standby_that_does_not_replay_is_reported_once(world) -> None:
     async def messages(seconds: int, *, ready: bool) -> list[str]:
         found = []
         for _ in range(0, seconds, 5):
@@ -200,8 +201,7 @@ async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatc
             found += await world.after(5)
         return [each for each in found if each.startswith("standby")]
 
-    monkeypatch.setattr("threefold.health.monitor.site_faults.ask_archiver", no_archiver)
-    Node(world, leads=True).monitor.sites = SiteFaults(("office", "cloud"), str, "cloud", 20)
+    Node(world, leads=True).monitor.watches = [StandbyWatch(("office", "cloud"), "cloud", 20)]
     assert await messages(20, ready=False) + await messages(60, ready=True) == [], "a restart is no fault"
     assert await messages(120, ready=False) == ["standby/cloud began"]
     assert await messages(120, ready=True) == ["standby/cloud ended"]

@@ -22,7 +22,6 @@ from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.files_beacon import AgentStatus, FilesProblem, SetStatus
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.sites.switch_steps import Switches
 
 NOW, NAME = datetime(2026, 1, 1, tzinfo=UTC), "threefold_files"
 WANTED = WantedSet("attachments", "/files", NAME, waits=True)
@@ -32,7 +31,14 @@ COMMITS = Commits((), agents=(LINK,), wanted_names=f"FIRST 2 (threefold, {NAME})
 DATABASE = Assessment(Protection.PROTECTED, True, ())
 LEADER = LeaderStatus(1, "", "host", "", 1, 1, "", "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0)
 WITHOUT_FILES = ProtectionStatus(
-    "crm", "", NOW, DATABASE, Sites(None, Switches(), {}, {}, ""), (), LEADER, LeaderSeen("streaming", "", 1.0)
+    system="crm",
+    site="",
+    at=NOW,
+    assessment=DATABASE,
+    sites=Sites(),
+    stores=(),
+    leader=LEADER,
+    leader_seen=LeaderSeen("streaming", "", 1.0),
 )
 PENDING = {
     "pending_files": 2,

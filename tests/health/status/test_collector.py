@@ -14,6 +14,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.storage.memory import MemoryStore
+from threefold.features.registered import FEATURES
 from threefold.health.status import collector as status
 from threefold.health.status.json_form import status_json
 from threefold.host.init.create import create_home
@@ -26,8 +27,8 @@ async def _json_with_empty_stores(folder: Path) -> dict[str, Any]:
     await asyncio.to_thread(create_home, folder)
     async with open_unchecked(Home.at(folder).settings) as parts:
         stores: Any = {name: MemoryStore(name) for name in parts.stores}
-        found = await status.read_status(replace(parts, stores=stores, all_stores=stores))
-    return json.loads(json.dumps(status_json(found)))
+        found = await status.read_status(replace(parts, stores=stores, all_stores=stores), FEATURES)
+    return json.loads(json.dumps(status_json(found, FEATURES)))
 
 
 async def test_a_system_that_never_ran_is_not_protected(tmp_path: Path) -> None:
@@ -51,7 +52,7 @@ async def test_the_primary_gets_time_although_slow_stores_have_used_it_up(tmp_pa
     monkeypatch.setattr(status.PrimaryLink, "ask", ask)
     await asyncio.to_thread(create_home, tmp_path)
     async with open_unchecked(Home.at(tmp_path).settings) as parts:
-        queries = status._Queries(parts, 0.0)
+        queries = status._Queries(parts, FEATURES, 0.0)
         queries._deadline -= 10
         await queries._query_primary(parts.settings.system.dsn)
     assert ask.call_args.args[0] > 0.5

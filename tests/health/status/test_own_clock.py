@@ -7,8 +7,8 @@ from unittest.mock import AsyncMock
 import pytest
 
 from tests.support.failover.samples import leader_status
+from threefold.health.facts.fact_cache import FactCache
 from threefold.health.rules.protection import Commits, assess
-from threefold.health.status.recent import RecentAnswers
 from threefold.health.status.seen import leader_seen
 from threefold.health.status.status_checks import read_findings, with_own_clock
 from threefold.kernel.clock import SystemClock
@@ -25,7 +25,7 @@ async def test_a_beacon_that_seems_very_old_points_to_the_clock(ahead, is_named)
     leader = leader_status()
     now = datetime.fromisoformat(leader.at) + ahead
     checks = with_own_clock([Check("clock", "", wrong_clock, ("clock",), every_s=10, of_leader=True)], leader, now)
-    assert bool(await read_findings(checks, leader, RecentAnswers(SystemClock()), 30)) == is_named
+    assert bool(await read_findings(checks, leader, FactCache(SystemClock()), 30)) == is_named
     (reason,) = assess(Commits(()), leader_seen(leader, Unavailable("silent"), now), ()).reasons
     assert ("clock" in reason.text) == is_named
 
@@ -41,4 +41,4 @@ async def test_a_right_clock_here_does_not_hide_the_wrong_one_of_the_leader():
     leader = replace(leader_status(), checks={"clock": wrong})
     check = Check("clock", "", AsyncMock(return_value=[]), ("clock",), every_s=10, of_leader=True)
     checks = with_own_clock([check], leader, datetime.fromisoformat(leader.at) + timedelta(minutes=10))
-    assert await read_findings(checks, leader, RecentAnswers(SystemClock()), 30) == wrong
+    assert await read_findings(checks, leader, FactCache(SystemClock()), 30) == wrong

@@ -15,13 +15,16 @@ from tests.support.storage.memory import MemoryStore
 from threefold.cli.shared import common
 from threefold.cli.shared.output import Output
 from threefold.cli.status.summary import protection_lines
+from threefold.features.drill.drill_health import setup_item
 from threefold.features.drill.reports.drill_schedule import DrillHistory
 from threefold.health.checks import processes
 from threefold.health.checks import receivers as receiver_checks
+from threefold.health.facts.fact_table import sentinel_hosts
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import degraded
-from threefold.health.status.outside_watch import has_outside_heartbeat, sentinel_hosts
-from threefold.health.status.setup_list import SetupHost, SetupItem, as_running, decide
+from threefold.health.status.outside_watch import has_outside_heartbeat
+from threefold.health.status.setup_list import SetupHost, as_running, decide
+from threefold.health.status.status_lines import SetupItem
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound
@@ -37,7 +40,7 @@ def _items(folder: Path, host: SetupHost, stores: tuple[str, ...] = CLOUDS, syst
     text = f'[system]\nname = "crm"\ndsn = "host=db"\n{system}\n[keys]\nmaster = "file:key"\n'
     text += "".join(f'[[store]]\nname = "S{number}"\n{each}\n' for number, each in enumerate(stores, 1))
     (config := folder / "threefold.toml").write_text(text)
-    return {item.key: item for item in decide(load(config), config, host, [], DrillHistory())}
+    return {item.key: item for item in [*decide(load(config), config, host, []), setup_item(DrillHistory(), "")]}
 
 
 def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
@@ -56,8 +59,8 @@ def test_a_new_system_has_a_command_for_each_open_entry(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("host", "done"),
     [
-        (SetupHost(frozenset({"protect"})), True),
-        (SetupHost(frozenset({"guard"})), False),
+        (SetupHost(enabled=frozenset({"protect"})), True),
+        (SetupHost(enabled=frozenset({"guard"})), False),
         (SetupHost(is_container=True), None),
         (SetupHost(leader_elsewhere="dr"), None),
     ],
@@ -70,7 +73,7 @@ def test_the_start_at_boot_is_unknown_where_it_cannot_be_seen(
 
 def test_a_limit_on_the_wait_needs_the_guard_at_boot(tmp_path: Path) -> None:
     for roles, done in (({"protect"}, False), ({"protect", "guard"}, True)):
-        assert _items(tmp_path, SetupHost(frozenset(roles)), system='max_wait = "30s"')["reboot"].done is done
+        assert _items(tmp_path, SetupHost(enabled=frozenset(roles)), system='max_wait = "30s"')["reboot"].done is done
 
 
 @pytest.mark.parametrize(
@@ -89,9 +92,7 @@ def test_a_store_that_does_not_answer_is_replaced_before_a_survivor(tmp_path: Pa
     _items(tmp_path, SetupHost(), tuple(map(LOCAL.format, (1, 2, 3))))
     config = tmp_path / "threefold.toml"
     for silent, command in {"": "replace S3", "S2": "replace S2", "S1 S2": "status", "S1 S2 S3": "status"}.items():
-        assert (
-            f"store {command}" in decide(load(config), config, SetupHost(), [], None, silent=silent.split())[3].command
-        )
+        assert f"store {command}" in decide(load(config), config, SetupHost(), [], silent=silent.split())[3].command
 
 
 @pytest.mark.parametrize(
@@ -109,7 +110,7 @@ def test_a_store_that_does_not_answer_is_replaced_before_a_survivor(tmp_path: Pa
 def test_the_loss_tells_nobody_until_something_outside_watches(tmp_path, host, receivers, done) -> None:
     _items(tmp_path, host)
     config = tmp_path / "threefold.toml"
-    item = decide(load(config), config, host, receivers, None)[2]
+    item = decide(load(config), config, host, receivers)[2]
     assert (item.done, "would tell nobody" in item.text) == (done, done is False)
 
 
@@ -179,7 +180,7 @@ def test_changed_settings_are_one_cause_with_this_users_restart(tmp_path, monkey
     assert hints() == ["stop `threefold up` and start it again"]
     (tmp_path / "threefold-protect@crm.service").write_text(f"ExecStart=threefold protect --config {tmp_path}")
     assert hints() == [f"run `{command}`"]
-    host = SetupHost(frozenset({"protect"}), has_outside_heartbeat=True, restart=command)
+    host = SetupHost(enabled=frozenset({"protect"}), has_outside_heartbeat=True, restart=command)
     assert as_running(_items(tmp_path, host)["watch"], faults(), host, tmp_path).command == command
 
 

@@ -12,7 +12,6 @@ from pydantic import Field
 from tools.manual import findings, generated, metrics, renew, settings, tables
 
 from threefold.cli.main import make_app
-from threefold.health.checks.finding_kinds import FINDING_KINDS
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.values import Duration, Reference, Section, duration
 
@@ -67,8 +66,10 @@ def test_each_command_and_option_has_a_description() -> None:
     assert [name for name, option in options.items() if not option.help and not option.hidden] == []
 
 
-def test_the_checks_report_exactly_the_described_kinds_of_findings() -> None:
-    assert {kind for check in findings.default_checks() for kind in check.kinds} == FINDING_KINDS.keys()
+def test_each_kind_of_finding_has_one_check_and_a_description() -> None:
+    kinds = [each for check in findings.default_checks() for each in check.kinds.items()]
+    assert len(kinds) == len(dict(kinds))
+    assert all(described.meaning for _, described in kinds)
 
 
 def test_each_metric_has_one_definition_and_a_description() -> None:

@@ -12,10 +12,10 @@ from tests.health.rules.test_files_condition import WITHOUT_FILES, _text
 from tests.support.monitoring.simulation import Node, World, world
 from threefold.cli.status import check, view
 from threefold.health.checks.coverage import OF_SETS, check_sets
+from threefold.health.facts.fact_cache import FactCache
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, StoreSeen
 from threefold.health.status.json_form import systems_json
-from threefold.health.status.recent import RecentAnswers
 from threefold.health.status.status_checks import read_applications
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.clock import SystemClock
@@ -97,7 +97,7 @@ def test_a_set_for_attachments_or_for_another_database_holds_no_keys(other: File
 
 async def test_a_failed_search_for_applications_is_a_note() -> None:
     clock = SystemClock()
-    seen = await read_applications(Coverage(), lambda: "port=none", RecentAnswers(clock), clock)
+    seen = await read_applications(Coverage(), "port=none", FactCache(clock), clock)
     assert (seen.gaps, [each.startswith("not checked whether") for each in seen.notes]) == ((), [True])
     (note,) = Coverage(accept=["elsewhere:a"]).not_recognised(["a", "b"])
     assert "cannot read 1 database (b)" in note

@@ -16,6 +16,7 @@ from tests.support.failover.samples import leader_status
 from tests.support.sites.protect_process import VERB, Process, Site, site, until
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
+from threefold.features.registered import FEATURES
 from threefold.features.undo.alerts.log_follower import LogFollower, PrimaryEnd
 from threefold.features.undo.undo_session import LiveDatabase
 from threefold.health.monitor.system_condition import condition_of
@@ -189,7 +190,7 @@ async def test_idle_leader_answers_each_way_of_asking_and_notices_a_dead_store()
     async with site(settings={"autovacuum": "off"}) as env, env.parts() as parts:
         _protect(env)
         idle = await _idle(env)
-        status = await read_protection(parts)
+        status = await read_protection(parts, FEATURES)
         assert status.leader is not None
         assert sequence(status.leader) > sequence(idle)
 
@@ -261,7 +262,7 @@ async def test_snapshot_second_server_and_emptied_store_with_an_idle_leader() ->
 
         await _idle(env)
         leader.signal(signal.SIGSTOP)
-        assert (await read_protection(parts)).assessment.protection is Protection.UNPROTECTED
+        assert (await read_protection(parts, FEATURES)).assessment.protection is Protection.UNPROTECTED
         leader.signal(signal.SIGCONT)
 
         await _idle(env)

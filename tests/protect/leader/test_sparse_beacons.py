@@ -16,6 +16,7 @@ from tests.support.sites.protect_process import VERB, Process, Site, site
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls
 from threefold.features.failover.detection.store_monitor import StoreMonitor
+from threefold.features.registered import FEATURES
 from threefold.features.undo.alerts.log_follower import LogFollower
 from threefold.health.monitor.system_condition import condition_of
 from threefold.health.status.collector import read_protection
@@ -150,7 +151,7 @@ async def test_the_watcher_reads_beyond_a_sparse_beacon_without_the_store_that_c
         before = paid_reads()
         assert (await follower.newest()).extent.end > Lsn.parse(position) > sparse.settled
         assert paid_reads() == before
-        status = await read_protection(parts)
+        status = await read_protection(parts, FEATURES)
         assert status.leader is not None
         assert status.leader.settled > Lsn.parse(position)
 
@@ -162,7 +163,7 @@ async def test_a_watched_leader_spares_a_store_until_its_reader_asks_or_another_
         await psycopg.AsyncConnection.connect(env.primary.dsn(), application_name="threefold status"),
     ):
         newest = await _beacon(parts, lambda each: each.skipped_s.get("S1", 0) > 12)
-        assert [each.well for each in (await read_protection(parts)).stores] == [True] * 3
+        assert [each.well for each in (await read_protection(parts, FEATURES)).stores] == [True] * 3
         old = await _beacon(parts, bool, "S1")
         assert (datetime.fromisoformat(newest.at) - datetime.fromisoformat(old.at)).total_seconds() > 10
 

@@ -12,8 +12,9 @@ from itertools import count
 import pytest
 
 from tests.support.storage.memory import MemoryStore
+from threefold.features.registered import FEATURES
 from threefold.health.alerts.notifier import Notifier
-from threefold.health.checks.job_checks import JobChecks, JobRecords
+from threefold.health.checks.job_checks import JobChecks
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.check_runner import CheckRunner
 from threefold.health.monitor.system_monitor import MonitorLimits, SystemMonitor
@@ -80,11 +81,12 @@ class Link:
 class Node:
     def __init__(self, world: World, *, leads: bool, max_scrub_age_s: float = 0) -> None:
         self.world, self.links = world, {name: Link(store) for name, store in world.stores.items()}
-        self.monitor = SystemMonitor(Notifier("crm", "node", world.clock, discard_event), world.clock, discard_event)
-        self.monitor.limits = MonitorLimits(30, 300, {"snapshot": 0, "scrub": max_scrub_age_s, "drill": 0})
+        self.monitor = SystemMonitor(
+            Notifier("crm", "node", world.clock, discard_event), FEATURES, world.clock, discard_event
+        )
+        self.monitor.limits = MonitorLimits(30, 300, {"snapshot": 0, "scrub": max_scrub_age_s})
         self.accept = []
-        records = JobRecords.cached(self.monitor.facts)
-        self.run_checks(*JobChecks(records, self.monitor.limits.max_ages_s, None, world.clock).all())
+        self.run_checks(*JobChecks(self.monitor.facts.read_kept, self.monitor.limits.max_ages_s, world.clock).all())
         self.monitor.notifier.channels = {"webhook": None}
         self.task = asyncio.create_task(self._run(leads))
         world.tasks.append(self.task)

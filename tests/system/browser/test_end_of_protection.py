@@ -30,6 +30,7 @@ from tests.support.sites.protect_process import Process, Site, site
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S, outlast, until
 from threefold.features.console.shown_systems import CURRENT_S
+from threefold.features.registered import FEATURES
 from threefold.health.status.collector import read_protection
 from threefold.protect.components import open_unchecked
 from threefold.settings.sections.sections import load
@@ -59,7 +60,7 @@ class World:
     async def reasons(self) -> str:
         """Why `threefold status` does not say "protected"; empty if it does."""
         async with open_unchecked(load(self.here.config), None) as parts:
-            assessment = (await read_protection(parts)).assessment
+            assessment = (await read_protection(parts, FEATURES)).assessment
         return "" if assessment.protected else "; ".join(each.text for each in assessment.reasons)
 
     async def until_reason(self, reason: str) -> None:

@@ -10,6 +10,7 @@ from rich.markup import escape
 from threefold.cli.check import view
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.shared import common
+from threefold.features.registered import FEATURES
 from threefold.health.checks import store_files
 from threefold.health.checks.on_request import Checked, run_all, verdict
 from threefold.health.requirements.applications import NO_FILES
@@ -31,7 +32,7 @@ async def check(given: CheckOptions) -> None:
     async with open_parts(settings, verb="check") as parts:
         with output.progress() as progress:
             progress.step("check", "checking the primary and the three stores", unit="objects")
-            checked = await run_all(parts)
+            checked = await run_all(parts, FEATURES)
     findings = [_as_shown(each) for each in checked]
     passed = sum(each.severity is Severity.OK for each in findings)
     if not output.shows_details:

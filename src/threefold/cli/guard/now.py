@@ -10,6 +10,7 @@ from typing import Final
 from rich.markup import escape
 
 from threefold.cli.guard.options import GuardOptions
+from threefold.features.registered import FEATURES
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.status.collector import read_holds
@@ -72,7 +73,7 @@ async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
     known = files.knowledge() or Knowledge()
     with suppress(ThreefoldError):
         async with open_unchecked(settings) as parts:
-            measuring = asyncio.create_task(read_holds(parts))
+            measuring = asyncio.create_task(read_holds(parts, FEATURES))
             try:
                 news, _ = await read_knowledge(parts, known)
                 holds = await measuring

@@ -16,9 +16,9 @@ from threefold.features.cost.price_table import terms_of
 from threefold.features.undo.alerts.alert_rules import AlertRules
 from threefold.features.undo.alerts.log_watcher import WATCHING, WatchHealth, WatchSetup, watch_log
 from threefold.features.undo.live_database import audit_trail, live_database
+from threefold.features.undo.undo_health import MassChangeSender
 from threefold.features.undo.undo_session import RoleLogin
 from threefold.health.alerts.alerts_wiring import channels_of, check_secrets
-from threefold.health.alerts.channels import MassChangeSender
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable

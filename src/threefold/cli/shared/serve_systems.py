@@ -13,6 +13,7 @@ from typing import Final
 from threefold.cli.shared.common import execute, on_signal, with_hangup
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import ResidentOptions
+from threefold.features.registered import FEATURES
 from threefold.health.monitor.monitor_wiring import Monitors, monitoring
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.machine.open_files import raise_open_file_limit
@@ -43,13 +44,13 @@ def serve_systems(verb: str, work: MonitoredWork, given: ResidentOptions) -> Non
 
 
 async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Path, listen: str | None) -> None:
-    async with monitoring(verb, found.system.name, listen) as monitors:
+    async with monitoring(verb, found.system.name, listen, FEATURES) as monitors:
         await work(monitors, found, config, on_signal(*with_hangup()))
 
 
 async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:
     from threefold.host.serving.many_systems import Supervisor  # noqa: PLC0415 - after the lean import of structlog
 
-    async with monitoring(verb, None, listen) as monitors:
+    async with monitoring(verb, None, listen, FEATURES) as monitors:
         supervisor = Supervisor(all_systems, partial(work, monitors), monitors.system, SystemClock())
         await supervisor.run(stop=on_signal(), reload=on_signal(signal.SIGHUP))

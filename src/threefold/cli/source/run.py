@@ -27,11 +27,11 @@ from threefold.features.managed_database import copy_promotion, operations, sour
 from threefold.features.managed_database.assessment import assess_copy
 from threefold.features.managed_database.copy_facts import observe
 from threefold.features.managed_database.source_follower import CopyPromoted, Follower
+from threefold.features.managed_database.source_health import copy_json, copy_state, time_of
 from threefold.features.managed_database.source_session import message_of
 from threefold.features.managed_database.source_wiring import pg_dump_finder, source_config
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.health.rules.protection import Protection
-from threefold.health.status.copy_form import copy_json, copy_state, time_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.finding_format import json_fields

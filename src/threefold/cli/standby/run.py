@@ -12,12 +12,13 @@ from pathlib import Path
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.cli.standby.options import StandbyOptions
+from threefold.features.failover.failover_health import STANDBY_READY
 from threefold.features.failover.failover_wiring import agent_of, lock_data_dir
 from threefold.features.failover.site_agent import SiteAgent
+from threefold.features.registered import FEATURES
 from threefold.features.standby.patroni_replica import make_replica
 from threefold.features.standby.standby_restore import CopyDeps
 from threefold.health.monitor.monitor_wiring import Monitors, monitoring
-from threefold.health.monitor.system_metrics import STANDBY_READY
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
@@ -65,7 +66,7 @@ def standby(given: StandbyOptions) -> None:
 
 
 async def _monitored(given: StandbyOptions, site: Site) -> None:
-    async with monitoring("standby", given.settings.system.name, given.metrics_listen) as monitors:
+    async with monitoring("standby", given.settings.system.name, given.metrics_listen, FEATURES) as monitors:
         await _standby(given, site, monitors)
 
 

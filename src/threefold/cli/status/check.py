@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from threefold.features.drill.drill_health import drill_faults
 from threefold.health.rules.protection import Protection
 from threefold.health.status.status_words import protected_text, state_text, with_start
 from threefold.health.status.system_status import ProtectionStatus
@@ -36,7 +37,7 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
 
 
 def _reason_text(reason: Finding, status: ProtectionStatus) -> str:
-    is_of_drill = any(each.id == reason.id for each in status.drill_faults)
+    is_of_drill = any(each.id == reason.id for each in drill_faults(status))
     return f"{reason.text} (hint: {reason.remedy})" if is_of_drill else with_start(reason, status.at)
 
 

@@ -11,12 +11,19 @@ from rich.markup import escape
 from threefold.cli.shared.terminal_format import table
 from threefold.health.requirements.applications import NO_FILES, without_files
 from threefold.health.rules.protection import Protection
-from threefold.health.status.status_words import TONES, Tone, files_remarks, files_rpo_text
+from threefold.health.status.status_lines import Tone
+from threefold.health.status.status_words import TONES, files_remarks, files_rpo_text
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import size
 from threefold.protect.applications.left_out import DATABASE
 
-COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow", Tone.GOOD: "green"}
+COLOURS: Final = {
+    Tone.BAD: "red",
+    Tone.UNKNOWN: "yellow",
+    Tone.WARNING: "yellow",
+    Tone.GOOD: "green",
+    Tone.NAME: "bold",
+}
 
 
 def gap_lines(status: ProtectionStatus, reword: Callable[[str], str] = str) -> list[str]:

@@ -17,6 +17,7 @@ from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
+from threefold.features.registered import FEATURES
 from threefold.health.checks.site_stores import site_finding
 from threefold.health.checks.survival import worth_saying
 from threefold.health.status.collector import read_protection, read_status
@@ -67,12 +68,12 @@ async def _status(given: StatusOptions) -> None:
                 output.report({}, *summary.protection_lines(found, folder, has_database=has_database))
 
     async with naming_other_systems(settings), open_unchecked(settings, given.opener, ask_opener) as parts:
-        whole = await read_status(parts, used_s=time.process_time(), note=note, early=show)
+        whole = await read_status(parts, FEATURES, used_s=time.process_time(), note=note, early=show)
     rest = view.other_lines(whole) if output.verbose else summary.other_lines(whole, notes)
     survival = whole.protection.survival
     if output.verbose or whole.protection.assessment.holds:  # an outage is more urgent
         rest = [*rest, *summary.attack_lines(survival if output.verbose else worth_saying(settings, survival))]
-    output.report(status_json(whole), *rest, *map(escape, remedies))
+    output.report(status_json(whole, FEATURES), *rest, *map(escape, remedies))
 
 
 def _check(given: StatusOptions) -> int:
@@ -99,12 +100,12 @@ def _check(given: StatusOptions) -> int:
 
 async def _protection(given: StatusOptions) -> ProtectionStatus:
     async with open_unchecked(given.settings, given.opener) as parts:
-        return await read_protection(parts, used_s=time.process_time())
+        return await read_protection(parts, FEATURES, used_s=time.process_time())
 
 
 def _all_systems(given: StatusOptions) -> list[ProtectionStatus]:
     raise_open_file_limit()
-    return execute(read_systems(all_systems(), given.opener), given.output, role=CallerRole.MONITOR)
+    return execute(read_systems(all_systems(), given.opener, FEATURES), given.output, role=CallerRole.MONITOR)
 
 
 def up_is_stopped(settings: Settings) -> bool:

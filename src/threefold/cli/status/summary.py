@@ -17,13 +17,13 @@ from rich.markup import escape
 
 from threefold.cli.status import view
 from threefold.cli.status.files import COLOURS, gap_lines
-from threefold.cli.status.sites import sites_lines
 from threefold.health.rules.cause_words import plain, what_happened, with_one_restart
 from threefold.health.rules.causes import ERASED, Event, events_of
 from threefold.health.rules.protection import Assessment
 from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import long_log, unsized_sets
-from threefold.health.status.status_words import StatusLine, Tone, loss_sentence, recovery_would_fail
+from threefold.health.status.status_lines import LineScope, StatusLine, Tone
+from threefold.health.status.status_words import loss_sentence, recovery_would_fail
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin
@@ -83,19 +83,17 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
     lines += gap_lines(status, plain)
     lines += [escape(plain(each)) for each in dict.fromkeys(notes) if not _is_said(each, status)]
     is_erased = any(each.id == ERASED for each in status.assessment.reasons)
-    if is_erased or (Origin.STORES in origins and isinstance(whole.points, ThreefoldError)):
-        sites = sites_lines(status.sites) if status.sites.active else []
-        return [*lines, *sites, *view.mass_change_lines(whole.watcher)]  # the rest is unknown for the same cause
-    lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
-    if with_routine and status.drills and status.assessment.holds:
-        lines += view.markup(status_words.drill_lines(status.drills))
-    lines += view.host_lines([each for each in status.hosts if each.role is HostRole.UNKNOWN])
-    lines += [*sites_lines(status.sites), *view.mass_change_lines(whole.watcher)]
-    if not origins & {Origin.SERVICE, Origin.DATABASE}:
-        is_starting = not with_routine and not whole.watcher.beacon.trouble
-        faults = [each for each in status_words.watcher_lines(whole.watcher) if each.tone is not Tone.GOOD]
-        lines += [] if is_starting else view.markup(faults)
-    return lines
+    scope = LineScope(
+        is_brief=True,
+        with_routine=with_routine,
+        stores_fail=is_erased or (Origin.STORES in origins and isinstance(whole.points, ThreefoldError)),
+        service_fails=bool(origins & {Origin.SERVICE, Origin.DATABASE}),
+    )
+    if not scope.stores_fail:  # otherwise these are unknown for the same cause
+        lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
+        lines += view.recovery_lines(whole, scope)
+        lines += view.host_lines([each for each in status.hosts if each.role is HostRole.UNKNOWN])
+    return [*lines, *view.closing_lines(whole, scope)]
 
 
 def site_notes(at_site: Finding | None) -> list[str]:

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from datetime import datetime
 from pathlib import Path
 from shlex import quote
-from typing import Final
 
 from rich.console import RenderableType
 from rich.markup import escape
@@ -14,23 +13,19 @@ from rich.table import Table
 
 from threefold.cli.shared.terminal_format import facts_table, table
 from threefold.cli.status.files import COLOURS, files_lines
-from threefold.cli.status.sites import sites_lines
-from threefold.features.undo.alerts.beacon import Alert
+from threefold.features.registered import FEATURES
 from threefold.health.rules.protection import Assessment, LeaderSeen, StoreSeen
 from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
-from threefold.health.status.standing_form import open_fork_text
-from threefold.health.status.status_words import StatusLine, Tone
+from threefold.health.status.status_lines import LineScope, StatusLine, StatusTable, Tone
+from threefold.health.status.status_words import open_fork_text
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
-from threefold.health.status.watcher import Watcher
 from threefold.kernel.output.finding import Severity
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostRole, HostState
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import about
-
-_MAX_ALERTS: Final = 3
 
 
 def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
@@ -60,10 +55,34 @@ def other_lines(whole: SystemStatus) -> list[RenderableType]:
     status = whole.protection
     if status.standing.reasons:
         return []
-    drills = status_words.drill_lines(status.drills) if status.drills else []
     snapshots = [status_words.snapshot_line(whole.points), *status_words.pin_lines(whole.points)]
-    lines = [*markup(snapshots), *_outlook_lines(whole.outlook), *markup(drills)]
-    return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
+    everything = LineScope()
+    return [
+        *markup(snapshots),
+        *_outlook_lines(whole.outlook),
+        *recovery_lines(whole, everything),
+        *closing_lines(whole, everything),
+    ]
+
+
+def recovery_lines(whole: SystemStatus, scope: LineScope) -> list[str]:
+    """Render what the optional features say after the snapshots."""
+    return markup([line for each in FEATURES.each for line in each.recovery_lines(whole, scope)])
+
+
+def closing_lines(whole: SystemStatus, scope: LineScope) -> list[RenderableType]:
+    """Render what the optional features say at the end of the status."""
+    lines: list[RenderableType] = []
+    for piece in (piece for each in FEATURES.each for piece in each.closing_lines(whole, scope)):
+        lines += [_table(piece)] if isinstance(piece, StatusTable) else markup([piece])
+    return lines
+
+
+def _table(piece: StatusTable) -> Table:
+    rows = table(*piece.columns)
+    for row in piece.rows:
+        rows.add_row(*(escape(cell) if isinstance(cell, str) else markup([cell])[0] for cell in row))
+    return rows
 
 
 def _outlook_lines(outlook: RecoveryOutlook | None) -> list[str]:
@@ -81,6 +100,7 @@ def markup(lines: list[StatusLine]) -> list[str]:
     for line in lines:
         lead = f"[{COLOURS[line.tone]}]{escape(line.lead)}[/]" if line.lead else ""
         result.append(f"{lead} {escape(line.text)}".strip())
+        result += [f"  {escape(each)}" for each in line.details]
         result += [f"  [bold]hint:[/] {indented(line.hint)}"] if line.hint else []
     return result
 
@@ -166,21 +186,3 @@ def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives:
             str(leader.puts_per_store.get(line.name, 0)),
         )
     return rows
-
-
-def _watcher_lines(watcher: Watcher) -> list[str]:
-    return [*mass_change_lines(watcher), *markup(status_words.watcher_lines(watcher))]
-
-
-def mass_change_lines(watcher: Watcher) -> list[str]:
-    """Describe the newest mass changes of the last day."""
-    lines = [line for alert in watcher.alerts[:_MAX_ALERTS] for line in _alert_lines(alert)]
-    if len(watcher.alerts) > _MAX_ALERTS:
-        lines.append("There are more mass changes: threefold records changes --since 24h")
-    return lines
-
-
-def _alert_lines(alert: Alert) -> list[str]:
-    at = f"{datetime.fromisoformat(alert.at):%Y-%m-%d %H:%M:%S} UTC"
-    details = filter(None, [*alert.summary.split("; "), *alert.marks, alert.command])
-    return [f"[red]Mass change[/] at {at} in {escape(alert.database)}", *(f"  {escape(each)}" for each in details)]

@@ -22,8 +22,10 @@ from threefold.cli.up.resident_up import report_hand_over
 from threefold.cli.up.shrink import Shrinker
 from threefold.cli.up.start_report import CheckFindings, existing_report, own_report, quoted, stores_report
 from threefold.cli.up.stopped import stop_report
+from threefold.features.registered import FEATURES
 from threefold.health.rules.cause_words import plain
-from threefold.health.status.setup_list import SetupItem, setup_list
+from threefold.health.status.setup_list import setup_list
+from threefold.health.status.status_lines import SetupItem
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
@@ -135,6 +137,8 @@ def _existing_steps(home: Home, given: UpOptions, terminal: UpTerminal) -> Exist
 class UpTerminal:
     """The dialogue of both kinds of steps. host/up describes its methods."""
 
+    features = FEATURES
+
     def __init__(self, output: Output, *, installs: bool = False) -> None:
         """Print to ``output``. ``installs`` says that --service was given."""
         self.reports = RestartCallbacks(self._warn, output.note)
@@ -175,7 +179,7 @@ class UpTerminal:
     async def report_existing(self, stack: Stack, state: ExistingPrimaryState) -> list[SetupItem]:
         console = await UpConsole(stack, self._output).access()
         protection = None if isinstance(state.status, ThreefoldError) else state.status.protection
-        setup = setup_list(state.home.settings, protection)
+        setup = setup_list(state.home.settings, protection, FEATURES)
         self._findings.show_rest(protection, setup)
         existing_report(stack, state, setup, console, self._output, installs=self._installs)
         return setup

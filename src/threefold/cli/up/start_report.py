@@ -18,11 +18,12 @@ from rich.markup import escape
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary, view
 from threefold.cli.up.console import ConsoleAccess
+from threefold.features.registered import FEATURES
 from threefold.health.checks.survival import NO_LOCK
 from threefold.health.rules.cause_words import plain
 from threefold.health.status.json_form import status_json
 from threefold.health.status.outside_watch import has_connected_site
-from threefold.health.status.setup_list import SetupItem
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.up.existing_steps import ExistingPrimaryState, LastStep, recovery_steps
@@ -68,7 +69,7 @@ def existing_report(
     if isinstance(state.status, ThreefoldError):
         lines.append(f"[yellow]The state is unknown:[/] {escape(with_hint(state.status))}")
     else:
-        facts["status"] = status_json(state.status)
+        facts["status"] = status_json(state.status, FEATURES)
         lines += _state_lines(state.status, output)
     lines += map(escape, console.lines)
     if output.verbose:

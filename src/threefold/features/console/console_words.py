@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from threefold.health.status.status_words import StatusLine
+from threefold.health.status.status_lines import StatusLine
 from threefold.protect.sites.switch_steps import StepKind
 
 

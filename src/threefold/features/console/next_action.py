@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
+from threefold.features.drill.drill_health import DrillStatus, drill_faults
 from threefold.features.failover import failover_health
 from threefold.health.rules.cause_words import what_happened
 from threefold.health.rules.causes import Event, events_of
@@ -140,4 +141,5 @@ def _remedy(status: ProtectionStatus) -> OfferedAction | None:
 
 
 def _needs_drill(status: ProtectionStatus) -> bool:
-    return status.drills is not None and (status.drills.history.passed is None or bool(status.drill_faults))
+    drills = status.detail(DrillStatus)
+    return drills is not None and (drills.history.passed is None or bool(drill_faults(status)))

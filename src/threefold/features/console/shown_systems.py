@@ -11,13 +11,13 @@ from math import inf
 from pathlib import Path
 from typing import Final, Generic, TypeVar
 
-from threefold.features.undo.alerts.beacon import read_state
+from threefold.features.registered import FEATURES
+from threefold.features.undo.undo_health import WATCHER, Watcher
 from threefold.health.facts.fact_table import Snapshots, read_snapshots
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.status.collector import read_again
 from threefold.health.status.several_systems import unknown_status
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.watcher import Watcher, watcher_of
 from threefold.host.serving.open_system import OpenSystem, SharedBySystems
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.wrapped_keys import Opener
@@ -164,7 +164,7 @@ class ShownSystem:
 
     async def _measure(self) -> ProtectionStatus:
         async with self._open.use() as (parts, memory):
-            return await read_again(parts, memory)
+            return await read_again(parts, FEATURES, memory)
 
     @asynccontextmanager
     async def _answering(self) -> AsyncIterator[StoreAccess]:
@@ -182,7 +182,7 @@ class ShownSystem:
 
     async def _read_watcher(self) -> Watcher:
         async with self._answering() as access:
-            return watcher_of(await read_state(access.stores, access.keyring), self._clock.now())
+            return await WATCHER.read(access)
 
 
 class Systems:

@@ -5,26 +5,57 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.features.desk.desk_client import connected_desk, notice_test
-from threefold.health.checks.context import Context
+from threefold.health.checks.context import HOUR_S, LOCAL_S, MINUTE_S, Context
 from threefold.health.checks.receivers import lasting_failure
+from threefold.health.health_feature import HealthFeature
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import moment
 from threefold.kernel.protocols.desk_protocol import DeskState, from_record
+from threefold.protect.reports.check_results import Check, FindingKind, InStatus
 from threefold.settings.sections.sections import Settings
 
 _AWAY: Final = "desk-away"
 _FEED: Final = "desk-feed"
 _SILENT: Final = "site-silent"
-KINDS: Final = (_AWAY, _FEED, _SILENT)
-MAIL: Final = "desk-mail"
+_MAIL: Final = "desk-mail"
 _RETRY_S: Final = 600.0  # a restart of the desk, or one failed feed, needs no alert
 _OUTDATED: Final = "a notice would miss new customers, and could reach some who have left or opted out"
+
+
+class DeskHealth(HealthFeature):
+    def checks(self, context: Context) -> list[Check]:
+        is_desk = context.settings.desk.here
+        return [
+            Check(
+                name="desk",
+                question="the emergency desk hears from its site",
+                run=partial(check_desk, context),
+                kinds={
+                    _AWAY: FindingKind("The emergency desk does not answer its site, or it serves another one."),
+                    _FEED: FindingKind(
+                        "The last feed of the desk has failed, or three feeds are missing. It is a note until the "
+                        "first feed.",
+                        severities=(Severity.WARNING, Severity.NOTE),
+                    ),
+                    _SILENT: FindingKind("At the desk: the site sends no heartbeat."),
+                },
+                every_s=context.at_most(LOCAL_S if is_desk else MINUTE_S),
+                in_status=InStatus.ALWAYS if is_desk else InStatus.TO_CONFIRM,
+            ),
+            Check(
+                name="notices",
+                question="the desk can send notices",
+                run=partial(check_mail, context),
+                kinds={_MAIL: FindingKind("The desk's mail server refuses the connection, the login or the sender.")},
+                every_s=HOUR_S,
+            ),
+        ]
 
 
 async def check_desk(context: Context) -> list[Finding]:
@@ -35,6 +66,8 @@ async def check_desk(context: Context) -> list[Finding]:
         return list(_at_desk(_own_state(settings), url, context.parts.clock.now()))
     if settings.desk.url is None:
         return []
+    from threefold.features.desk.desk_client import connected_desk  # noqa: PLC0415 - only with a desk
+
     client = connected_desk(settings)
     try:
         state = await client.state()
@@ -47,13 +80,15 @@ async def check_mail(context: Context) -> list[Finding]:
     """Return a finding if a desk could not send a notice. It sends none for years, so nothing else would show that."""
     if not context.settings.desk.here:
         return []
+    from threefold.features.desk.desk_client import notice_test  # noqa: PLC0415 - only at a desk
+
     test = notice_test(context.settings)
     reason = await lasting_failure(test, context) if test else "no mail server is set"
     if not reason:
-        return [Finding(MAIL, Severity.OK, "the mail server accepts the desk's notices", subject="desk")]
+        return [Finding(_MAIL, Severity.OK, "the mail server accepts the desk's notices", subject="desk")]
     remedy = "check the mail server, or correct [crm.mail] in the settings and restart the desk"
     cause = f"the desk cannot send e-mail ({reason})"
-    return [Finding(MAIL, Severity.WARNING, cause, remedy, "customers would get no notice", "desk")]
+    return [Finding(_MAIL, Severity.WARNING, cause, remedy, "customers would get no notice", "desk")]
 
 
 def _at_site(state: DeskState, settings: Settings, context: Context) -> Iterator[Finding]:

@@ -47,6 +47,11 @@ class CopyCondition:
         return self.facts.state is not None and self.facts.state.promoted
 
     @property
+    def is_synchronous(self) -> bool:
+        """Return whether the source's commits wait for the copy."""
+        return self.facts.synchronous
+
+    @property
     def faults_of_copy(self) -> tuple[Finding, ...]:
         """Return the faults that concern the copy's own data, whether or not its server waits for the stores."""
         return tuple(each for each in self.faults if each != WITHOUT_STORES)

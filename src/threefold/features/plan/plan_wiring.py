@@ -8,12 +8,14 @@ from functools import partial
 
 from threefold.features.calls.calls_wiring import call_switch_of
 from threefold.features.crm_plugin import installed_crm
+from threefold.features.drill.drill_health import DrillStatus, drill_faults
 from threefold.features.plan.crm_source import CrmSource
 from threefold.features.plan.plan_overview import Measured
 from threefold.features.plan.plan_service import PlanService
 from threefold.features.plan.site import Measuring, PlanSite, SiteDeps
 from threefold.features.plan.site_watch import SiteWatch
 from threefold.features.plan.stored_plan import StoredLink, StoredPlan
+from threefold.features.registered import FEATURES
 from threefold.health.status.collector import read_protection
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.report import Report
@@ -30,7 +32,7 @@ def site_of(parts: Components, report: Report, crm: CrmSource | None = None, sta
     Without ``crm``, the plan comes only from the stores. ``status`` replaces the site's own measurement.
     """
     name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
-    measure = partial(_measure, status or partial(read_protection, parts))
+    measure = partial(_measure, status or partial(read_protection, parts, FEATURES))
     findings = Measuring(measure, _texts(Level.UNKNOWN, (), None), parts.clock, report)
     check = partial(require_production, parts, "save the plan")
     desk = parts.settings.desk.url
@@ -42,9 +44,9 @@ def site_of(parts: Components, report: Report, crm: CrmSource | None = None, sta
 async def _measure(read: _Status) -> Measured:
     """Measure the findings about the protection and the last drill, in the words that the CRM's page also uses."""
     status = await read()
-    found = status.drills
+    found = status.detail(DrillStatus)
     drills = (
-        DrillVerdict(found.history.passed_at, tuple(StatusReason(each.text) for each in status.drill_faults))
+        DrillVerdict(found.history.passed_at, tuple(StatusReason(each.text) for each in drill_faults(status)))
         if found
         else None
     )

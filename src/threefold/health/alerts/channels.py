@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from datetime import datetime
 from functools import partial
 from typing import Final
 
-from threefold.features.undo.alerts.beacon import Alert
-from threefold.health.alerts.messages import Message, mass_change_message
+from threefold.health.alerts.messages import Message
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.http_client import timed_out
 from threefold.kernel.process.daemon_thread import in_own_thread
@@ -46,20 +45,3 @@ def _attempt(exchange: Callable[[], None]) -> str:
     except Exception as error:  # noqa: BLE001 - its text may contain a secret
         return type(error).__name__
     return ""
-
-
-class MassChangeSender:
-    """Sends the watcher's alerts to all channels. A retry skips the channels that have accepted the alert."""
-
-    def __init__(self, system: str, channels: Mapping[str, Channel]) -> None:
-        self._system = system
-        self._channels = channels
-        self._pending: dict[str, list[str]] = {}
-
-    async def send(self, alert: Alert, now: datetime) -> str:
-        message, names = mass_change_message(self._system, alert), self._pending.pop(alert.id, list(self._channels))
-        results = await asyncio.gather(*(deliver(self._channels[name], message, now) for name in names))
-        failed = {name: reason for name, reason in zip(names, results, strict=True) if reason}
-        if failed:
-            self._pending[alert.id] = list(failed)
-        return "; ".join(reason if name == "webhook" else f"{name}: {reason}" for name, reason in failed.items())

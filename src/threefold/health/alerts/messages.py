@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from textwrap import shorten
 from typing import Any, Final
 
-from threefold.features.undo.alerts.beacon import Alert
 from threefold.health.alerts.fault_log import FaultEntry
 
 _STAGES: Final = {"worse": "it got worse: ", "continues": "not over yet: ", "reminder": "reminder: "}
@@ -107,17 +106,6 @@ def _single_message(system: str, entry: FaultEntry) -> Message:
     event = "fault_began" if entry.began else "fault_ended"
     subject = headline + entry.text.partition(": ")[0]
     return Message(entry.id, event, system, subject, text + (f"\nHint: {entry.hint}" if entry.hint else ""), facts)
-
-
-def mass_change_message(system: str, alert: Alert) -> Message:
-    facts = asdict(alert)
-    del facts["pending"]
-    subject = f"{system}: mass change in database {alert.database}"
-    text = f"{subject} at {_moment(datetime.fromisoformat(alert.at))}. {alert.summary}."
-    text += "".join(f" {mark.capitalize()}." for mark in alert.marks)
-    if alert.command:
-        text += f" To preview its undo: `{alert.command}`"
-    return Message(alert.id, "mass_change", system, subject, text, facts)
 
 
 def trial_message(system: str, message_id: str, host: str) -> Message:

@@ -4,18 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
-from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.checks.store_room import KeptOnServers
+from threefold.health.facts.fact_cache import ReadFact
 from threefold.protect.components import Components
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.survival import Kept
 from threefold.settings.sections.sections import Settings
 
+LOCAL_S: Final = 10.0  # the interval of a check that reads only small files of this machine
+MINUTE_S: Final = 60.0
+HOUR_S: Final = 3600.0
+DAY_S: Final = 24 * HOUR_S
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Context:
     """The open system that is checked.
 
@@ -26,13 +32,13 @@ class Context:
 
     parts: Components
     primary: Callable[[], PrimaryAddress]
-    records: JobRecords
+    read_fact: ReadFact  # a command asks the stores; the leader uses what it has read for its metrics
     timeout_s: float = 10.0
     file: SettingsFile | None = None
     delivery_failures: Callable[[], Mapping[str, str]] = dict
     leader_is_elsewhere: bool | None = None
     own_status: Callable[[], LeaderStatus | None] = lambda: None  # the newest one, if this process is the leader
-    kept_on_servers: KeptOnServers = field(default_factory=KeptOnServers, kw_only=True)
+    kept_on_servers: KeptOnServers = field(default_factory=KeptOnServers)
     on_keeping: Callable[[tuple[Kept, ...]], None] = lambda _: None  # receives what each store keeps
 
     @property
@@ -49,6 +55,10 @@ class Context:
     def present_settings(self) -> Settings:
         """Return the last valid settings that the file had."""
         return self.file.newest if self.file else self.settings
+
+    def at_most(self, interval_s: float) -> float:
+        """Return [alerts] refresh, or this interval of a check if it is shorter."""
+        return min(self.settings.alerts.refresh.total_seconds(), interval_s)
 
     def accepted(self) -> Collection[str]:
         """Return [system] accept as the file has it now: accepting a finding needs no restart."""

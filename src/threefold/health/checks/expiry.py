@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Final
 
 from threefold.health.checks import forecast, replica_order
 from threefold.health.checks.context import Context
@@ -11,8 +10,6 @@ from threefold.health.checks.forecast_facts import read_forecast
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.hosts import has_several
 from threefold.settings.sections.sections import Settings
-
-KINDS: Final = (forecast.ROLE, forecast.SLOTS, forecast.CERTIFICATE.rstrip("/"), replica_order.SUBJECT)
 
 
 async def check_forecast(context: Context) -> list[Finding]:

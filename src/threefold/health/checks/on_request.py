@@ -11,9 +11,9 @@ from typing import Final
 
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
-from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.subjects import store_named_in
-from threefold.health.facts.store_access import StoreAccess
+from threefold.health.facts.fact_table import access_of
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.check_runner import attempt
 from threefold.health.rules.causes import ERASED
 from threefold.kernel.errors import ThreefoldError
@@ -33,13 +33,7 @@ _IS_STREAMING: Final = "SELECT 1 FROM pg_replication_slots WHERE slot_name = %s 
 _HEALED_BY_UP: Final = "data-lost"  # so it must not keep `threefold up` from starting
 _OF_THE_LOG: Final = ("log", "log-unchecked", "snapshot")  # they take erased stores for new or silent ones
 _POLL_S: Final = 0.5
-_OBSERVED: Final = (
-    "files",
-    "guard-absent",
-    "standby",
-    "standby-machine",
-    "archiver",
-)  # acceptable, and without a `Check`
+_OBSERVED: Final = ("files", "guard-absent", "archiver")  # acceptable, and without a `Check`
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,13 +45,15 @@ class Checked:
     accepted: bool = False
 
 
-async def run_all(parts: Components) -> list[Checked]:
+async def run_all(parts: Components, features: HealthFeatures) -> list[Checked]:
     """Run every check, and add what only the leader can know. A passed one is shown only if it has a subject."""
     primary = asyncio.create_task(_active_primary(parts))
-    access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
+    access = access_of(parts)
     keeping: list[Kept] = []
-    context = Context(parts, primary.result, JobRecords.in_stores(access), on_keeping=keeping.extend)
-    checks = checks_of(context)
+    context = Context(
+        parts=parts, primary=primary.result, read_fact=lambda fact: fact.read(access), on_keeping=keeping.extend
+    )
+    checks = checks_of(context, features)
     answers = await asyncio.gather(*(_answer(check, primary) for check in checks))
     own = {check.name: updated(check, (), found) for check, found in zip(checks, answers, strict=True)}
     of_leader = await _leaders_results(context, partial(_agrees, own, tuple(keeping)))
@@ -68,7 +64,7 @@ async def run_all(parts: Components) -> list[Checked]:
         if each.subject or each.severity is not Severity.OK
     ]
     result += [Checked(each, accepted=accepts(context.accepted(), each)) for each in of_leader.get(OVERDUE, ())]
-    result += map(Checked, _unused(context.accepted(), checks, result))
+    result += map(Checked, _unused(context.accepted(), checks, features, result))
     return list(_without_repetitions(result))
 
 
@@ -147,9 +143,12 @@ def _is_accepted(finding: Finding, check: Check, context: Context) -> bool:
     return finding.is_fault and not is_indispensable and accepts(context.accepted(), finding)
 
 
-def _unused(accepted: Iterable[str], checks: Sequence[Check], found: Sequence[Checked]) -> Iterator[Finding]:
+def _unused(
+    accepted: Iterable[str], checks: Sequence[Check], features: HealthFeatures, found: Sequence[Checked]
+) -> Iterator[Finding]:
     """Name each id in [system] accept that matches nothing, if its kind is unknown or has another fault."""
     kinds = {OVERDUE, *_OBSERVED, *(kind.partition("/")[0] for check in checks for kind in check.kinds)}
+    kinds |= {kind for feature in features.each for kind in feature.observed_kinds}
     kinds |= {each.finding.kind for each in found}
     open_kinds = {each.finding.kind for each in found if each.finding.is_fault and not each.accepted}
     for value in accepted:

@@ -8,8 +8,8 @@ from datetime import timedelta
 from functools import partial
 from pathlib import Path
 
-from threefold.features.failover.failover_readiness import check_cluster_site
 from threefold.health.checks.context import Context
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.requirements import unattended
 from threefold.health.requirements.cluster_rules import judge_cluster, with_catch_up
 from threefold.health.requirements.log_check import LogCheck, check_log
@@ -25,17 +25,17 @@ from threefold.settings.sections.sections import Settings
 from threefold.storage.vault.chunk_store import Vault
 
 
-async def check_primary(context: Context) -> list[Finding]:
+async def check_primary(context: Context, features: HealthFeatures) -> list[Finding]:
     """Check the active site. The leader checks only the primary's settings, because it observes the rest anyway."""
     if not context.in_leader:
-        return await _active_site(context.parts)
+        return await _active_site(context.parts, features)
     primary = context.primary()
     facts = await query_primary(primary.dsn, primary.slot)
     found = judge(facts, sync=context.settings.system.durability == "sync", application_name=primary.application_name)
     return [replace(each, cause=f"{each.subject}: {each.cause}") for each in found]
 
 
-async def _active_site(parts: Components) -> list[Finding]:
+async def _active_site(parts: Components, features: HealthFeatures) -> list[Finding]:
     """Check the active site's primary, its log and its files. If that site is unknown, the configured primary."""
     primary = primary_of(parts.settings)
     try:
@@ -43,15 +43,17 @@ async def _active_site(parts: Components) -> list[Finding]:
     except ThreefoldError as error:
         cause = f"cannot check whether the primary continues the log: {error.message}"
         return [
-            *await _primary(parts, primary, parts.settings.sites()[0].name),
+            *await _primary(parts, features, primary, parts.settings.sites()[0].name),
             Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject="log"),
         ]
     primary = active.primary or primary
-    findings, log = await asyncio.gather(_primary(parts, primary, active.site), _log(parts, primary, active.switch))
+    findings, log = await asyncio.gather(
+        _primary(parts, features, primary, active.site), _log(parts, primary, active.switch)
+    )
     return [*with_catch_up(findings, log.caught_up), log.finding]
 
 
-async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> list[Finding]:
+async def _primary(parts: Components, features: HealthFeatures, primary: PrimaryAddress, site: str) -> list[Finding]:
     try:
         facts = await query_primary(primary.dsn, primary.slot)
     except ThreefoldError as error:
@@ -71,8 +73,8 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
     )
     findings += judge_cluster(facts, sync=sync, us=primary.application_name, awaited=primary.agents)
     if facts.manager is not None:
-        has_folder = parts.settings.sites()[0].data_dir is not None
-        findings += check_cluster_site(facts.manager, parts.settings.failover.policy, data_dir_set=has_folder)
+        for feature in features.each:
+            findings += feature.cluster_findings(parts.settings, facts.manager)
     findings += await _files(parts, primary.dsn, site)
     findings += unattended.of_guard(facts, 1 + len(primary.agents)) if parts.settings.system.max_wait else ()
     return [connection, *findings, *await check_machines(primary.dsn, facts.major, parts.binaries)]

@@ -1,4 +1,4 @@
-"""Checks that the stores, their locks, the keys and the second site meet the requirements of the protection."""
+"""Checks that the stores, their locks and the keys meet the requirements of the protection."""
 
 from __future__ import annotations
 
@@ -7,18 +7,12 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from threefold.features.calls.calls_wiring import call_switch_of
-from threefold.features.failover.failover_checks import failover_readiness
-from threefold.features.failover.failover_readiness import check_readiness
 from threefold.health.checks.context import Context
 from threefold.health.checks.site_stores import site_finding
-from threefold.health.requirements import unattended
-from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import duration
 from threefold.protect.components import Components
-from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.lock_proof import LockProof, probe_lock
 from threefold.storage.stores.probe import ProbeReport, probe
@@ -32,11 +26,6 @@ async def check_stores(context: Context) -> list[Finding]:
     parts = context.parts
     reports = await asyncio.gather(*(probe(store, parts.clock) for store in parts.stores.values()))
     return [finding for report in reports for finding in _store(report)]
-
-
-async def check_failover(context: Context) -> list[Finding]:
-    """Check the settings and the processes that a fail-over needs."""
-    return [*_spool(context.settings), *check_readiness(await failover_readiness(context.parts))]
 
 
 def _store(report: ProbeReport) -> list[Finding]:
@@ -110,30 +99,6 @@ async def check_keys(context: Context) -> list[Finding]:
     if at_site := site_finding(parts.settings):
         findings.append(at_site)
     return findings
-
-
-def _spool(found: Settings) -> list[Finding]:
-    waits_for_files = found.files_standbys and found.system.max_wait is None
-    return [unattended.SPOOL_WITH_FILES] if found.failover.without_quorum == "spool" and waits_for_files else []
-
-
-async def check_calls(context: Context) -> list[Finding]:
-    """Check that calls could be switched to both contact centres. A failure is only a warning.
-
-    A webhook is not called, because that would move the calls.
-    """
-    parts = context.parts
-    calls = call_switch_of(parts)
-    if calls is None:
-        return []
-    try:
-        await asyncio.gather(calls.preview("second"), calls.preview("main"))
-    except ThreefoldError as error:
-        return [
-            Finding("calls", Severity.WARNING, f"cannot switch calls: {error.message}", error.hint, subject="calls")
-        ]
-    cause = "Kamailio has both centres" if parts.settings.calls.kamailio else "a webhook is set; it was not called"
-    return [Finding("calls", Severity.OK, cause, subject="calls")]
 
 
 async def _wrapped_copies(parts: Components) -> list[Finding]:

@@ -1,163 +1,176 @@
-"""Caches the facts that need requests of their own. A fact that cannot be refreshed becomes unknown."""
+"""Defines what a fact is, and keeps the answers for a process that needs them again and again.
+
+A status asks when it needs an answer, and waits for the read (`FactCache.get`). The monitor must answer a scrape from
+memory, so it reads ahead (`FactCache.refresh`), and later only looks (`FactCache.value`).
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Hashable
 from contextlib import suppress
-from datetime import datetime
+from dataclasses import dataclass, replace
 from math import inf
-from typing import Final, Generic, TypeVar
+from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Protocol, TypeVar, cast
 
-from threefold.health.facts.fact_table import (
-    Drills,
-    Snapshots,
-    read_drills,
-    read_scrub_time,
-    read_snapshots,
-    read_upgrade,
-)
 from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError
-from threefold.postgres.sql import read_only_session
-from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.reports.lost_data import Integrity, read_integrity
-from threefold.protect.snapshot.damaged_pages import KnownDamage, read_damage
-from threefold.storage.quorum.upgrade_notice import UpgradeNotice
+from threefold.kernel.errors import ThreefoldError, Unavailable
 
-SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and until the first snapshot
+MAX_AGE_S: Final = 300.0  # an idle archiver cannot count as hanging any sooner (fact_table.py)
 _IDLE_INTERVALS: Final = 6
-# While idle, the record of lost data is read less often, which leaves requests for the checks of the stores.
-_INTEGRITY_INTERVALS: Final = 1.4
 _GRACE_S: Final = 10.0
 _READ_TIMEOUT_S: Final = 30.0
-_SLOT_QUERY: Final = """
-SELECT (pg_current_wal_lsn() - restart_lsn)::float8 AS retained
-FROM pg_replication_slots WHERE slot_name = %s AND NOT pg_is_in_recovery()
-"""
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Cached(Generic[T]):
-    """A value that expires after two intervals."""
+def _raise(error: ThreefoldError) -> NoReturn:
+    raise error
 
-    def __init__(self, clock: Clock) -> None:
+
+@dataclass(frozen=True, kw_only=True, eq=False)
+class Fact(Generic[P, T]):
+    """One question about a system: how it is answered, what an unknown answer is, and how long a known one holds.
+
+    No fact that can end the protection belongs here, unless its change also changes the situation (`FactCache.expect`).
+    """
+
+    name: str
+    read: Callable[P, Awaitable[T]]
+    read_again: Callable[Concatenate[T, P], Awaitable[T]] | None = None  # cheaper, because it has the previous answer
+    is_known: Callable[[T], object] = lambda answer: answer is not None  # an unknown answer is never kept
+
+    # For a status:
+    after_error: Callable[[ThreefoldError], T] = _raise  # the answer if ``read`` fails
+    is_lasting: Callable[[T], object] = lambda _: True  # otherwise the next status reads it again
+
+    # For the monitor:
+    is_urgent: Callable[[T], object] = lambda _: False  # a change is expected, so each refresh reads it again
+    wakes_leader: bool = False  # a change ends the leader's idle time, so an idle leader reads it rarely
+    idle_factor: float = 1.0  # otherwise an idle leader's interval is this many times the usual one
+
+    def about(self, subject: str) -> Fact[P, T]:
+        """Return this fact for one of several subjects, such as one files agent. Each has an answer of its own."""
+        return replace(self, name=f"{self.name} {subject}")
+
+
+StoredFact = Fact[[StoreAccess], T]  # one that needs only the stores
+ReadFact = Callable[[StoredFact[Any]], Awaitable[Any]]  # asks the stores, or a cache
+
+
+class KnownFacts(Protocol):
+    """The answers that a process has at hand."""
+
+    def __call__(self, fact: Fact[..., T], /) -> T | None:
+        """Return the answer without a request, or None if it is unknown."""
+
+
+async def known(read: ReadFact, fact: StoredFact[T | None]) -> T:
+    """Return the answer for a check. Raises Unavailable if it is unknown."""
+    answer: T | None = await read(fact)
+    if answer is None:
+        raise Unavailable("too few stores answer", hint="see `threefold store status`")
+    return answer
+
+
+@dataclass(frozen=True, slots=True)
+class RefreshPace:
+    """How often the monitor reads a fact. ``idle_since`` is the monotonic time since which the leader is idle."""
+
+    interval_s: float
+    idle_since: float = inf
+    at_once: bool = False
+
+
+@dataclass(slots=True)
+class _Answer:
+    value: Any = None
+    read_at: float = -inf
+    expires_at: float = -inf
+
+
+class FactCache:
+    """The known answers about one system. An answer that has expired is unknown.
+
+    `get` keeps each for a random time up to ``max_age_s``, so that the answers of many systems do not expire together.
+    """
+
+    def __init__(self, clock: Clock, max_age_s: float = 0.0) -> None:
+        self._max_age_s = min(max_age_s, MAX_AGE_S)
         self._clock = clock
-        self._value: T | None = None
-        self._read_at = self._expires_at = -inf
+        self._situation: Hashable = None
+        self._answers: dict[str, _Answer] = {}
 
-    @property
-    def value(self) -> T | None:
-        return self._value if self._clock.monotonic() <= self._expires_at else None
+    def value(self, fact: Fact[..., T]) -> T | None:
+        """Return the kept answer without a request, or None if there is none."""
+        answer = self._current(fact)
+        return answer.value if answer else None
 
-    def make_due(self) -> None:
-        """Let the next refresh read the value, whatever its age."""
-        self._read_at = -inf
+    async def read_kept(self, fact: StoredFact[T]) -> T | None:
+        """Return `value`, as a `ReadFact`."""
+        return self.value(fact)
 
-    async def refresh(
-        self,
-        read: Callable[[], Awaitable[T | None]],
-        interval_s: float,
-        *,
-        force: bool = False,
-        idle_since: float = inf,
-    ) -> None:
-        """Read the value again if ``interval_s`` has passed. A failed read keeps the previous value.
+    async def get(self, fact: Fact[P, T], *arguments: P.args, **options: P.kwargs) -> T:
+        """Return the kept answer, or else read a new one."""
+        if kept := self._current(fact):
+            return cast("T", kept.value)
 
-        ``idle_since`` is given for a fact whose change wakes the leader. What an idle leader has read stays valid
-        longer.
-        """
+        # If the cache is cleared during the read, the answer goes into the discarded dictionary.
+        answers = self._answers
         now = self._clock.monotonic()
-        if idle_since <= self._read_at and now - self._read_at < _IDLE_INTERVALS * interval_s:
-            self._expires_at = now + 2 * interval_s + _GRACE_S
+        try:
+            value = await fact.read(*arguments, **options)
+        except ThreefoldError as error:
+            return fact.after_error(error)
+
+        if fact.is_known(value) and fact.is_lasting(value):
+            lifetime_s = self._max_age_s * (3 + self._clock.random()) / 4
+            answers[fact.name] = _Answer(value, read_at=now, expires_at=now + lifetime_s)
+        return value
+
+    async def refresh(self, fact: Fact[P, T], pace: RefreshPace, *arguments: P.args, **options: P.kwargs) -> None:
+        """Read the answer again if it is due. After a failed read, the previous one holds for two intervals."""
+        now = self._clock.monotonic()
+        answer = self._answers.setdefault(fact.name, _Answer())
+        previous = self.value(fact)
+        interval_s = pace.interval_s if pace.idle_since == inf else fact.idle_factor * pace.interval_s
+        expires_at = now + 2 * interval_s + _GRACE_S
+        age_s = now - answer.read_at
+
+        cannot_have_changed = fact.wakes_leader and pace.idle_since <= answer.read_at
+        if cannot_have_changed and age_s < _IDLE_INTERVALS * interval_s:
+            answer.expires_at = expires_at
             return
-        if not force and now - self._read_at < 0.95 * interval_s:  # a timer can fire early
+        is_urgent = pace.at_once or (previous is not None and fact.is_urgent(previous))
+        if not is_urgent and age_s < 0.95 * interval_s:  # a timer can fire early
             return
+
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_READ_TIMEOUT_S):
-                value = await read()
-            if value is not None:
-                self._value, self._read_at, self._expires_at = value, now, now + 2 * interval_s + _GRACE_S
-
-
-class SlowFacts:
-    def __init__(self, clock: Clock) -> None:
-        self._clock = clock
-        self.snapshots = Cached[Snapshots](clock)
-        self.slot_bytes = Cached[float](clock)
-        self._notice = Cached[UpgradeNotice](clock)
-        self.scrub = Cached[float](clock)
-        self.integrity = Cached[Integrity](clock)
-        self.drills = Cached[Drills](clock)
-        self.damage = Cached[KnownDamage](clock)
-
-    async def refresh(
-        self,
-        access: StoreAccess,
-        read_slot: Callable[[], Awaitable[float | None]],
-        interval_s: float,
-        idle_since: float = inf,
-    ) -> None:
-        """Read the facts that are due."""
-        short_s, known = min(interval_s, SHORT_INTERVAL_S), self.snapshots.value
-        await asyncio.gather(
-            self.slot_bytes.refresh(read_slot, short_s),
-            self.snapshots.refresh(
-                lambda: read_snapshots(access, known),
-                interval_s,
-                force=known is not None and not known.times,
-                idle_since=idle_since,
-            ),
-            self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
-            self.scrub.refresh(lambda: read_scrub_time(access), interval_s, idle_since=idle_since),
-            self.integrity.refresh(
-                lambda: read_integrity(access.stores, access.keyring),
-                self._integrity_interval_s(interval_s, idle_since),
-            ),
-            self.drills.refresh(lambda: read_drills(access), interval_s),  # a drill's end does not wake the leader
-            self.damage.refresh(lambda: read_damage(access.stores, access.keyring), interval_s, idle_since=idle_since),
-        )
-
-    def _integrity_interval_s(self, interval_s: float, idle_since: float) -> float:
-        """Return how often the record of lost data is read. The end of a loss should be noticed soon."""
-        record = self.integrity.value
-        if record and any(each.current and not each.found_by for each in record.subjects.values()):
-            return min(interval_s, SHORT_INTERVAL_S)
-        return interval_s if idle_since == inf else _INTEGRITY_INTERVALS * interval_s
+                if fact.read_again and previous is not None:
+                    value = await fact.read_again(previous, *arguments, **options)
+                else:
+                    value = await fact.read(*arguments, **options)
+            if fact.is_known(value):
+                self._answers[fact.name] = _Answer(value, read_at=now, expires_at=expires_at)
 
     def make_due(self) -> None:
-        """Let the next refresh read all facts."""
-        for each in vars(self).values():
-            if isinstance(each, Cached):
-                each.make_due()
+        """Let the next refresh read each answer, whatever its age."""
+        for answer in self._answers.values():
+            answer.read_at = -inf
 
-    @property
-    def upgrade(self) -> str:
-        """Says that an upgrade of PostgreSQL is in progress; empty if none is known."""
-        notice = self._notice.value
-        return notice.sentence if notice and notice.in_progress else ""
+    def expect(self, situation: Hashable) -> None:
+        """Drop all answers if the situation is not that in which they were read."""
+        if self._situation not in {None, situation}:
+            self.clear()
+        self._situation = situation
 
-    def upgrade_age_s(self) -> float | None:
-        """Return for how many seconds an upgrade has been in progress: 0 if none is, None if that is unknown."""
-        notice = self._notice.value
-        if notice is None:
-            return None
-        since = datetime.fromisoformat(notice.since).timestamp() if notice.in_progress else inf
-        return max(self._clock.now().timestamp() - since, 0.0)
+    def clear(self) -> None:
+        """Drop all answers."""
+        self._answers = {}
 
-    def ages_s(self) -> dict[str, float | None]:
-        """The age of the newest snapshot, scrub and drill. Infinite: there is none. None: unknown."""
-        snapshots, now = self.snapshots.value, self._clock.now().timestamp()
-        newest = snapshots.newest(now) if snapshots else None
-        drills = self.drills.value
-        times = {"snapshot": newest, "scrub": self.scrub.value, "drill": drills.proven if drills else None}
-        return {task: None if at is None else max(now - at, 0.0) for task, at in times.items()}
-
-
-async def read_slot_bytes(primary: PrimaryAddress) -> float | None:
-    async with read_only_session(primary.dsn, application_name="threefold metrics", timeout_s=3) as link:
-        rows = await link.rows(_SLOT_QUERY, primary.slot)
-    retained: float | None = rows[0]["retained"] if rows else None
-    return retained
+    def _current(self, fact: Fact[..., Any]) -> _Answer | None:
+        answer = self._answers.get(fact.name)
+        return answer if answer and self._clock.monotonic() < answer.expires_at else None

@@ -5,12 +5,11 @@ A fact that is unknown gives no finding, so it neither begins nor ends a fault. 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from datetime import datetime
 from math import isinf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from threefold.features.drill.reports.drill_schedule import DrillSchedule
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.judgement import Setup, missing_guard
 from threefold.health.rules.protection import Commits
@@ -22,17 +21,9 @@ from threefold.protect.primary.commit_wait import PrimaryState
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 
-if TYPE_CHECKING:  # the files agent needs none of what this imports
-    from threefold.health.facts.fact_table import Drills
-
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0
 _GUARD_GRACE_S: Final = 15.0  # it may be starting
-_TASK_HINTS: Final = {
-    "snapshot": "threefold snapshot",
-    "scrub": "threefold store scrub",
-    "drill": "threefold drill run",
-}
 
 
 def of_protection(condition: SystemCondition, *, after_guard: bool = False) -> Finding:
@@ -90,11 +81,6 @@ def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
         yield Finding("guard-absent", Severity.OK, "the wait of commits is as the settings say")
 
 
-def reasons_of(findings: Iterable[Finding]) -> list[Finding]:
-    """The faults that are present, as reasons that degrade the protection."""
-    return [each for each in findings if each.is_fault]
-
-
 def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterator[Finding]:
     problems = condition.store_problems
     if problems is None:
@@ -115,42 +101,20 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
             yield Finding(fault, Severity.OK, f"store {name} is no longer one of the system's stores")
 
 
-def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]) -> Iterator[Finding]:
-    """Overdue snapshots, scrubs and drills. A new system has some time for its first ones."""
-    for task, age in ages_s.items():
-        limit, hint = max_ages_s[task], _TASK_HINTS[task]
-        if not limit:
-            yield Finding(task, Severity.OK, f"the age of the newest {task} is no longer checked")
-        elif age is None:
-            continue
-        elif isinf(age):
-            yield Finding(
-                task, Severity.WARNING, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S)
-            )
-        elif age > limit:
-            yield Finding(task, Severity.WARNING, f"a {task} {Phrase.OVERDUE}: the newest is {duration(age)} old", hint)
-        else:
-            yield Finding(task, Severity.OK, f"the newest {task} is {duration(age)} old")
+def of_job_age(job: str, age_s: float, limit_s: float, command: str) -> Finding:
+    """Say whether a snapshot, a scrub or a drill is overdue. A new system has some time for its first one.
 
-
-def uses_drills(drills: Drills, schedule: DrillSchedule) -> bool:
-    """Decide whether the system has ever run or scheduled a drill."""
-    return bool(drills.history.passed or drills.history.attempts or schedule.next_due)
-
-
-def of_drills(drills: Drills, schedule: DrillSchedule, now: datetime) -> list[Finding]:
-    """Return the findings that say whether the newest drill has failed, and whether one is overdue."""
-    age_s, limit_s = max(now.timestamp() - drills.proven, 0.0), schedule.max_age_s(drills.proven_at, now)
-    return [*_of_failed_drill(drills), *of_tasks({"drill": age_s}, {"drill": limit_s})]
-
-
-def _of_failed_drill(drills: Drills) -> Iterator[Finding]:
-    """The fault lasts until a drill passes."""
-    if failed := drills.history.failed:
-        text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
-        yield Finding("drill-failed", Severity.WARNING, text, "correct the cause, then: threefold drill run")
-    elif drills.history.passed:
-        yield Finding("drill-failed", Severity.OK, "the newest drill passed")
+    ``age_s`` is that of the newest one, and infinite if there is none. ``command`` runs the job.
+    """
+    if not limit_s:
+        return Finding(job, Severity.OK, f"the age of the newest {job} is no longer checked")
+    if isinf(age_s):
+        delay_s = min(limit_s, _FIRST_TASK_GRACE_S)
+        return Finding(job, Severity.WARNING, f"no {job} is recorded", command, min_delay_s=delay_s)
+    if age_s > limit_s:
+        cause = f"a {job} {Phrase.OVERDUE}: the newest is {duration(age_s)} old"
+        return Finding(job, Severity.WARNING, cause, command)
+    return Finding(job, Severity.OK, f"the newest {job} is {duration(age_s)} old")
 
 
 def of_damage(damage: KnownDamage, now: datetime) -> Iterator[Finding]:

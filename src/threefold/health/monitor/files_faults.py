@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import partial
 from math import inf
 from typing import Final
 
-from threefold.health.facts.fact_cache import Cached
+from threefold.health.facts.fact_cache import FactCache, RefreshPace
+from threefold.health.facts.fact_table import FILES_AGENT
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.rules.files_condition import (
     BeaconSeen,
@@ -23,7 +23,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.output.words import exact_duration
-from threefold.protect.reports.files_beacon import FilesProblemKind, find_agent
+from threefold.protect.reports.files_beacon import FilesProblemKind
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 
 _MAX_INTERVAL_S: Final = 20.0
@@ -67,7 +67,7 @@ class FilesFaults:
         self._clock = clock
         self._interval_s = min(interval_s, _MAX_INTERVAL_S)
         self._max_lag_s = max_lag_s
-        self._beacons = {each.standby: Cached[BeaconSeen](clock) for each in sets}
+        self._beacons = FactCache(clock)
         self._starting_since: dict[str, float] = {}
         self._open_since: dict[str, float] = {}
         self._lagging: set[str] = set()  # the agents whose beacons may say that the line is full, or no longer is
@@ -75,17 +75,14 @@ class FilesFaults:
     def follow(self, sets: Sequence[WantedSet]) -> None:
         """Watch these sets from now on, and keep what is known of their agents."""
         self.sets = sets
-        self._beacons = {each.standby: self._beacons.get(each.standby, Cached(self._clock)) for each in sets}
 
     async def run(self, leads: Callable[[], bool], access: StoreAccess) -> None:
-        async def read(standby: str) -> BeaconSeen | None:
-            seen = await find_agent(access.stores, access.keyring, standby)
-            return seen if seen[1] else None
-
+        """Read each agent's beacon when it is due, while this process leads. Runs until cancelled."""
         while True:
-            for name, cached in self._beacons.items() if leads() else ():
+            for name in {each.standby for each in self.sets} if leads() else ():
                 interval_s = _LAGGING_INTERVAL_S if name in self._lagging else self._interval_s
-                await cached.refresh(partial(read, name), interval_s, force=self._is_starting(name))
+                pace = RefreshPace(interval_s, at_once=self._is_starting(name))
+                await self._beacons.refresh(FILES_AGENT.about(name), pace, access, name)
             await self._clock.sleep(1.0)
 
     def _is_starting(self, standby: str) -> bool:
@@ -122,7 +119,9 @@ class FilesFaults:
                 yield FAULT.of(reason is not None, set=name, kind=str(kind))
 
     def conditions(self, commits: Commits) -> tuple[SetCondition, ...]:
-        conditions, now = assess_files(self.sets, self._seen(), commits, self._clock.now()), self._clock.monotonic()
+        """Judge each set, and note since when it has been starting, or has had an open file."""
+        conditions = assess_files(self.sets, self._seen(), commits, self._clock.now())
+        now = self._clock.monotonic()
         starting = (each.wanted.name for each in conditions if Cause.STARTING in each.faults)
         self._starting_since = {name: self._starting_since.get(name, now) for name in starting}
         with_open = (each.wanted.name for each in conditions if FilesProblemKind.OPEN_FILE in each.faults)
@@ -135,7 +134,8 @@ class FilesFaults:
         return stored_files(self.sets, self._seen())
 
     def _seen(self) -> dict[str, BeaconSeen]:
-        return {name: seen for name, cached in self._beacons.items() if (seen := cached.value)}
+        names = (each.standby for each in self.sets)
+        return {name: seen for name in names if (seen := self._beacons.value(FILES_AGENT.about(name)))}
 
     def _faults(self, condition: SetCondition) -> dict[str, Finding | None]:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""
@@ -146,7 +146,8 @@ class FilesFaults:
         return {kind: reason for kind, reason in found.items() if reason or complete}
 
     def _lag(self, condition: SetCondition) -> Finding | None:
-        now, faults = self._clock.monotonic(), condition.faults
+        now = self._clock.monotonic()
+        faults = condition.faults
         causes = [
             faults[kind] for kind in (Cause.PENDING, Cause.STARTING, Cause.FOLLOWS, Cause.NOT_AWAITED) if kind in faults
         ]

@@ -6,7 +6,6 @@ from pathlib import Path
 
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
-from threefold.health.checks.job_checks import JobRecords
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.monitor.check_runner import CheckRunner
 from threefold.health.monitor.system_monitor import SystemMonitor
@@ -33,12 +32,12 @@ def leader_checks(file: Path, monitor: SystemMonitor, parts: Components) -> Chec
         monitor.feed.keeping = keeping
 
     context = Context(
-        parts,
-        primary,
-        JobRecords.cached(monitor.facts),
+        parts=parts,
+        primary=primary,
+        read_fact=monitor.facts.read_kept,
         file=SettingsFile(file, settings, follow_sets),
         own_status=lambda: monitor.feed.status,
         on_keeping=publish,
         delivery_failures=monitor.delivery_failures,
     )
-    return CheckRunner(checks_of(context), context.accepted, parts.clock)
+    return CheckRunner(checks_of(context, monitor.features), context.accepted, parts.clock)

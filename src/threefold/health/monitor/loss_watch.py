@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from threefold.health.facts.store_access import StoreAccess
+from threefold.health.health_feature import LossCounting
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
@@ -33,7 +34,8 @@ _FAULTS: Final = {LossState.OPEN: "loss", LossState.UNKNOWN: "loss-unknown"}
 
 
 class LossWatch:
-    def __init__(self, report: Report) -> None:
+    def __init__(self, counting: LossCounting, report: Report) -> None:
+        self._counting = counting
         self._report = report
         self._part: int | None = None  # the leader's, when the earlier ones were read
         self._earlier: tuple[EarlierPart, ...] = ()
@@ -42,11 +44,14 @@ class LossWatch:
 
     async def run(self, leader: Callable[[], LeaderStatus | None], access: StoreAccess, interval_s: float) -> None:
         """Read the losses when a part begins, and then until they are decided."""
-        stored, clock, due = StoredLosses(access.stores, access.keyring, access.clock), access.clock, 0.0
-        tried = None
+        clock = access.clock
+        stored = StoredLosses(access.stores, access.keyring, clock)
+        due = 0.0
+        tried = None  # the part for which the last read was tried
         while True:
             if (status := leader()) is not None and (status.part != tried or clock.monotonic() >= due):
-                tried, due = status.part, clock.monotonic() + min(interval_s, _READ_INTERVAL_S)
+                tried = status.part
+                due = clock.monotonic() + min(interval_s, _READ_INTERVAL_S)
                 try:
                     await self._refresh(stored, status)
                 except ThreefoldError as error:
@@ -99,7 +104,8 @@ class LossWatch:
         decided = {each.id for each in self._losses.values() if not each.undecided}
         for loss in await stored.read(each for each in earlier if each.ended_by not in decided):
             self._keep(loss)
-        self._part, self._earlier = leader.part, earlier
+        self._part = leader.part
+        self._earlier = earlier
 
     def _keep(self, loss: Loss) -> None:
         """Documents never change, so a count stays known while the stores do not answer."""
@@ -109,11 +115,9 @@ class LossWatch:
         )
 
     async def _count(self, loss: Loss, access: StoreAccess, conninfo: Callable[[], str]) -> None:
-        from threefold.features.undo.losses.count import LossCounter  # noqa: PLC0415 - only after a loss
-
         numbers = [*(each.number for each in self._earlier), self._part or 0]
         later = [number for number in numbers if number > loss.part.number]
-        count = await LossCounter(access.stores, access.keyring, access.clock).count(loss.part, later, conninfo)
+        count = await self._counting.of_part(access, loss.part, later, conninfo)
         stored = StoredLosses(access.stores, access.keyring, access.clock)
         self._keep(counted := Loss(loss.part, await stored.put_count(loss, count)))
         if counted.undecided:

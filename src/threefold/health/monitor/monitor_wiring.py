@@ -9,16 +9,15 @@ from typing import Final
 
 import psutil
 
-from threefold.features.drill.reports_wiring import schedule_of
-from threefold.health.alerts.alerts_wiring import check_secrets, heartbeat_url, receivers_of
+from threefold.health.alerts.alerts_wiring import check_secrets, heartbeat_url
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
-from threefold.health.facts.store_access import StoreAccess
+from threefold.health.facts.fact_table import access_of
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.check_runner import CheckRunner
 from threefold.health.monitor.endpoint import Endpoint, serve_metrics
 from threefold.health.monitor.files_faults import FilesFaults
-from threefold.health.monitor.site_faults import SiteFaults
-from threefold.health.monitor.source_fault import SourceFault
+from threefold.health.monitor.leader_watch import ArchiverWatch
 from threefold.health.monitor.system_condition import WorkFailure
 from threefold.health.monitor.system_monitor import MonitorLimits, SystemMonitor
 from threefold.health.rules.health_settings import setup_of
@@ -29,7 +28,7 @@ from threefold.kernel.output.finding import Phrase
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.stop_mark import STOP_MARK
 from threefold.kernel.report import log_event
-from threefold.protect.components import Components, primary_of, warm_site
+from threefold.protect.components import Components, primary_of, site_dsn
 from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.store_memory import recall
@@ -41,7 +40,8 @@ _BOOT_S: Final = 180.0
 class Monitors:
     """The monitors of one process's systems."""
 
-    def __init__(self, process: str, endpoint: Endpoint) -> None:
+    def __init__(self, process: str, endpoint: Endpoint, features: HealthFeatures) -> None:
+        self._features = features
         self.endpoint = endpoint
         self._process = process
         self._systems: dict[str, SystemMonitor] = {}
@@ -53,7 +53,7 @@ class Monitors:
         """Report this system until the block ends, whether or not its work runs. Yields a callback for its errors."""
         clock = SystemClock()
         notifier = new_notifier(name, self._process, clock)
-        monitor = self._systems[name] = SystemMonitor(notifier, clock, log_event)
+        monitor = self._systems[name] = SystemMonitor(notifier, self._features, clock, log_event)
         not_ready = monitor.not_protecting if self._process == "protect" else monitor.not_observing
         try:
             with self.endpoint.publishing(monitor.samples, not_ready, system=name):
@@ -93,9 +93,8 @@ class Monitors:
             monitor.checks = (
                 checks(monitor, parts) if checks else CheckRunner((), lambda: settings.system.accept, parts.clock)
             )
-            access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
             await stack.enter_async_context(
-                monitor.using(access, lambda site: primary_of(settings, _dsn(settings, site)))
+                monitor.using(access_of(parts), lambda site: primary_of(settings, site_dsn(settings, site)))
             )
             await self._replace_stores(name, stack.pop_all())
         yield parts, monitor.feed
@@ -113,10 +112,12 @@ class Monitors:
 
 
 @asynccontextmanager
-async def monitoring(process: str, system: str | None, listen: str | None) -> AsyncIterator[Monitors]:
+async def monitoring(
+    process: str, system: str | None, listen: str | None, features: HealthFeatures
+) -> AsyncIterator[Monitors]:
     """Serve the metrics of a process. Without ``system``, the caller adds systems with `Monitors.system`."""
     async with serve_metrics(process, system or "all", listen, log_event) as endpoint:
-        monitors = Monitors(process, endpoint)
+        monitors = Monitors(process, endpoint, features)
         async with monitors.system(system) if system else nullcontext():
             yield monitors
 
@@ -131,28 +132,6 @@ def _failure(process: str, error: Exception) -> WorkFailure:
     if isinstance(error, ThreefoldError):
         return WorkFailure(f"{subject} {Phrase.FAILED}: {error.message}", error.hint or "threefold check", protects)
     return WorkFailure(f"{subject} {Phrase.FAILED}: {type(error).__name__}", "see `system failed` in its log", protects)
-
-
-def _dsn(settings: Settings, site: str) -> str | None:
-    return next((each.dsn for each in settings.sites() if each.name == site), None)
-
-
-def _source_fault(settings: Settings) -> SourceFault | None:
-    if settings.source is None:
-        return None
-    from threefold.features.managed_database.source_wiring import copy_condition  # noqa: PLC0415 - only with [source]
-
-    interval_s = 3 * settings.source.interval.total_seconds()
-    return SourceFault(lambda site: copy_condition(settings, _dsn(settings, site), timeout_s=15), interval_s)
-
-
-def _site_faults(settings: Settings) -> SiteFaults:
-    names = [site.name for site in settings.sites()]
-    interval_s, warm = settings.alerts.refresh.total_seconds(), warm_site(settings)
-    agents = bool(warm or receivers_of(settings))
-    return SiteFaults(
-        names, lambda site: primary_of(settings, _dsn(settings, site)).dsn, warm, interval_s, agents=agents
-    )
 
 
 def _is_started_by_boot() -> bool:
@@ -170,12 +149,17 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
         "upgrade": alerts.max_upgrade_age,
     }
     max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
-    delay_s, refresh_s = alerts.delay.total_seconds(), alerts.refresh.total_seconds()
-    monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
+    delay_s = alerts.delay.total_seconds()
+    refresh_s = alerts.refresh.total_seconds()
+
+    monitor.settings = settings
+    monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s)
     apply_settings(monitor.notifier, settings, SystemClock())
     monitor.sets_up = SetUpMark(settings.folder, SystemClock()).holds
     monitor.boots = _is_started_by_boot()
-    monitor.source, monitor.sites, monitor.setup = _source_fault(settings), _site_faults(settings), setup_of(settings)
+    monitor.setup = setup_of(settings)
+    of_features = [watch for each in monitor.features.each for watch in each.watches(settings)]
+    monitor.watches = [*of_features, ArchiverWatch(refresh_s)]
     monitor.heartbeat = Heartbeat(lambda: heartbeat_url(settings), delay_s) if alerts.heartbeat else None
     monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
     try:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from datetime import datetime
 
-from threefold.health.facts.fact_cache import SlowFacts
+from threefold.health.facts.fact_cache import FactCache
+from threefold.health.facts.fact_table import SCRUB_TIME, SLOT_BYTES, SNAPSHOTS, UPGRADE, upgrade_age_s
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.protection import Protection
@@ -13,8 +15,9 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.line_report import LineReport
 from threefold.recover.estimate.current_estimate import ReportedFiles, outlook_of, snapshots_of
+from threefold.recover.estimate.estimate import Rates
 
-_TASKS = {"snapshot": "snapshot", "scrub": "complete scrub", "drill": "passed drill or `threefold recover --start`"}
+_TASKS = {"snapshot": "snapshot", "scrub": "complete scrub"}
 
 PROTECTED = Metric(
     "threefold_protected",
@@ -74,7 +77,6 @@ MAX_AGES = {
     task: Metric(f"threefold_{task}_max_age_seconds", f"The age at which a {task} is overdue; 0: never.")
     for task in _TASKS
 }
-DRILL_FAILED = Metric("threefold_drill_failed", "1 if a drill has failed, and none has passed since.")
 UPGRADE_AGE = Metric(
     "threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over; 0 without an upgrade."
 )
@@ -82,7 +84,6 @@ UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "The setting `[ale
 FAILING_CHANNELS = Metric(
     "threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault, or the heartbeat."
 )
-STANDBY_READY = Metric("threefold_standby_ready", "By `site`: 1 if its standby can take over, or the site is active.")
 
 
 def of_condition(condition: SystemCondition) -> Iterator[Sample]:
@@ -99,7 +100,8 @@ def of_condition(condition: SystemCondition) -> Iterator[Sample]:
 
 
 def of_leader(feed: LeaderFeed, access: StoreAccess | None, now: float) -> Iterator[Sample]:
-    leads, status = feed.leads(now), feed.status
+    leads = feed.leads(now)
+    status = feed.status
     yield LEADER.of(leads)
     if not leads or access is None or status is None:
         return
@@ -115,22 +117,23 @@ def of_leader(feed: LeaderFeed, access: StoreAccess | None, now: float) -> Itera
         yield STORE_ERRORS.of(access.health.failures(name), store=name)
 
 
-def of_recovery(leader: LeaderStatus, facts: SlowFacts, files: ReportedFiles) -> Iterator[Sample]:
+def of_recovery(leader: LeaderStatus, facts: FactCache, files: ReportedFiles, rates: Rates | None) -> Iterator[Sample]:
     """Estimate a recovery. A number cannot say what it leaves out, so it is absent while a part is unknown."""
-    snapshots, drills = facts.snapshots.value, facts.drills.value
-    if snapshots and drills and not files.unknown:
-        outlook = outlook_of(snapshots_of(leader, snapshots.summaries), leader.settled, files, drills.history.rates)
+    snapshots = facts.value(SNAPSHOTS)
+    if snapshots and rates and not files.unknown:
+        outlook = outlook_of(snapshots_of(leader, snapshots.summaries), leader.settled, files, rates)
         yield RECOVERY.of(outlook.seconds.total if outlook else None)
 
 
-def of_slow_facts(facts: SlowFacts, max_ages_s: Mapping[str, float]) -> Iterator[Sample]:
-    yield SLOT.of(facts.slot_bytes.value)
-    snapshots = facts.snapshots.value
+def of_facts(facts: FactCache, max_ages_s: Mapping[str, float], now: datetime) -> Iterator[Sample]:
+    """Yield the metrics of the slot, the snapshots, the scrubs and an upgrade. An unknown fact has no value."""
+    snapshots = facts.value(SNAPSHOTS)
+    yield SLOT.of(facts.value(SLOT_BYTES))
     yield OLDEST.of(min(snapshots.times, default=None) if snapshots else None)
-    drills = facts.drills.value
-    yield DRILL_FAILED.of(drills.history.failed is not None if drills else None)
-    yield UPGRADE_AGE.of(facts.upgrade_age_s())
+    yield UPGRADE_AGE.of(upgrade_age_s(facts.value(UPGRADE), now))
     yield UPGRADE_MAX_AGE.of(max_ages_s.get("upgrade"))
-    for task, age in facts.ages_s().items():
-        yield AGES[task].of(age)
+
+    newest = {"snapshot": snapshots.newest(now.timestamp()) if snapshots else None, "scrub": facts.value(SCRUB_TIME)}
+    for task, at in newest.items():
+        yield AGES[task].of(None if at is None else max(now.timestamp() - at, 0.0))
         yield MAX_AGES[task].of(max_ages_s.get(task))

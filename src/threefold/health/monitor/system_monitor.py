@@ -6,32 +6,34 @@ error.
 
 from __future__ import annotations
 
+import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Final
 
-from threefold.features.drill.reports.drill_schedule import DrillSchedule
 from threefold.health.alerts.event_rules import View
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifier import Notifier, receiver_of
-from threefold.health.facts.fact_cache import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
+from threefold.health.facts.fact_cache import FactCache, RefreshPace
+from threefold.health.facts.fact_table import MONITORED, SLOT_BYTES, SNAPSHOTS, UPGRADE, upgrade_age_s, upgrade_sentence
 from threefold.health.facts.store_access import StoreAccess
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor import faults, guard_faults, system_metrics
 from threefold.health.monitor.check_runner import CheckRunner
 from threefold.health.monitor.fault_times import FaultTimer, StartGrace
 from threefold.health.monitor.files_faults import FilesFaults
+from threefold.health.monitor.leader_watch import LeaderWatch, LedSite
 from threefold.health.monitor.loss_watch import LossWatch
-from threefold.health.monitor.site_faults import SiteFaults
-from threefold.health.monitor.source_fault import SourceFault
 from threefold.health.monitor.state_log import StateLog
 from threefold.health.monitor.system_condition import SystemCondition, WorkFailure, commits_of, condition_of
 from threefold.health.monitor.writable_servers import WritableServers
 from threefold.health.rules.causes import ERASED, interrupts
 from threefold.health.rules.judgement import Setup, Surroundings
+from threefold.health.rules.protection import Commits
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.finding import Finding, Severity
@@ -45,7 +47,9 @@ from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import find_leader
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.wake_up import may_wake, request_wake_up
+from threefold.settings.sections.sections import Settings
 
+_SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and for the facts that are urgent
 _MAX_INTERVAL_S: Final = 5.0
 _MIN_INTERVAL_S: Final = 0.5
 _ASKED_POLL_S: Final = 1.0
@@ -56,22 +60,24 @@ _RECOVERED_AFTER_S: Final = 30.0  # work that has run for this time has overcome
 
 @dataclass(frozen=True, slots=True)
 class MonitorLimits:
-    """From [alerts]. ``max_ages_s``: by snapshot, scrub and upgrade. ``drills`` gives that of a drill."""
+    """From [alerts]. ``max_ages_s``: by snapshot, scrub and upgrade."""
 
     delay_s: float = _MAX_INTERVAL_S
-    refresh_s: float = SHORT_INTERVAL_S
+    refresh_s: float = _SHORT_INTERVAL_S
     max_ages_s: Mapping[str, float] = field(default_factory=dict)
-    drills: DrillSchedule | None = None
 
 
 class SystemMonitor:
-    def __init__(self, notifier: Notifier, clock: Clock, report: Report) -> None:
+    """The observations of one system. monitor_wiring.py sets the public attributes from the settings."""
+
+    def __init__(self, notifier: Notifier, features: HealthFeatures, clock: Clock, report: Report) -> None:
+        self.features = features
+        self.settings: Settings | None = None  # None until they have been read
         self.feed = LeaderFeed()
         self.limits = MonitorLimits()
         self.notifier = notifier
-        self.source: SourceFault | None = None
-        self.sites: SiteFaults | None = None
-        self.files = FilesFaults((), clock, SHORT_INTERVAL_S, 0.0)
+        self.watches: Sequence[LeaderWatch] = ()
+        self.files = FilesFaults((), clock, _SHORT_INTERVAL_S, 0.0)
         self.setup = Setup()
         self.heartbeat: Heartbeat | None = None
         self.checks = CheckRunner((), tuple, clock)
@@ -83,8 +89,8 @@ class SystemMonitor:
         self._access: StoreAccess | None = None
         self._failure: WorkFailure | None = None
         self._retried_at = inf  # when the work opened the stores after that failure
-        self.facts = SlowFacts(clock)
-        self._losses = LossWatch(report)
+        self.facts = FactCache(clock)
+        self._losses = LossWatch(features.losses, report)
         self._servers = WritableServers()
         self._state_log = StateLog(report)
         self._debouncer = faults.Debouncer()
@@ -105,6 +111,13 @@ class SystemMonitor:
         def conninfo() -> str:
             return primary(self._led_site() or "").dsn
 
+        def led_site() -> LedSite | None:
+            if (name := self._led_site()) is None:
+                return None
+            return LedSite(
+                name=name, access=access, conninfo=conninfo, idle_since=self._idle_since(), archives=self.feed.archives
+            )
+
         refresh = {
             "the checks": partial(self.checks.run, self.feed),
             "the ages for the metrics": partial(self._refresh_facts, access, primary),
@@ -112,12 +125,8 @@ class SystemMonitor:
             "the count of a loss": partial(self._losses.count, self._leads, access, conninfo),
             "the writable servers": partial(self._servers.run, self._leads, conninfo, self._clock),
         }
-        if self.source is not None:
-            refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
-        if self.sites is not None:
-            refresh["the state of the sites"] = partial(
-                self.sites.run, self._led_site, access, self._idle_since, lambda: self.feed.archives
-            )
+        for watch in self.watches:
+            refresh[watch.name] = partial(watch.run, led_site, self._clock)
         if self.heartbeat is not None:
             refresh["the heartbeat"] = partial(self.heartbeat.run, self._for_heartbeat, self._clock, self._report)
         refresh["the state of the files"] = partial(self.files.run, self._leads, access)
@@ -134,7 +143,9 @@ class SystemMonitor:
 
     def forget_observations(self) -> None:
         """Discard what was read from the stores, before a change to other stores that may hold another log."""
-        self.feed, self.facts, self._losses = LeaderFeed(), SlowFacts(self._clock), LossWatch(self._report)
+        self.feed = LeaderFeed()
+        self.facts = FactCache(self._clock)
+        self._losses = LossWatch(self.features.losses, self._report)
         self._erased = None
 
     async def run(self) -> None:
@@ -161,21 +172,28 @@ class SystemMonitor:
         lasting = self._debouncer.lasting(findings, self._clock.monotonic(), self.limits.delay_s)
         ids = {each.id for each in findings if each.is_fault}
         reasons = [each for each in state.reasons if each.id not in ids and interrupts(each)]
-        present, now = [*reasons, *findings], self._clock.monotonic()
+        present = [*reasons, *findings]
+        now = self._clock.monotonic()
         self._timer.observe(present, state.reasons, now)
         times = self._timer.times(self._clock.now().timestamp() - now)
         view = View(present, of_production=self.feed.not_production is None, leads=self._leads(), times=times)
         self.notifier.observe(lasting, view)
 
     def samples(self) -> Iterator[Sample]:
+        """Yield the metrics. They come from memory: a scrape sends no request."""
+        now = self._clock.now()
         yield from system_metrics.of_condition(self._evaluate())
         yield system_metrics.UNPROTECTED.of(self._unprotected_s)
         yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
         yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
-        yield from system_metrics.of_slow_facts(self.facts, self._max_ages_s())
+        yield from system_metrics.of_facts(self.facts, self.limits.max_ages_s, now)
+        if self.settings is not None:
+            for feature in self.features.each:
+                yield from feature.samples(self.settings, self.facts.value, now)
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
             yield from self.files.samples(commits_of(self.feed.status))
-            yield from system_metrics.of_recovery(self.feed.status, self.facts, self.files.stored())
+            rates = self.features.rates(self.facts.value)
+            yield from system_metrics.of_recovery(self.feed.status, self.facts, self.files.stored(), rates)
         yield from self._losses.samples(self.feed.status)
         yield from self._servers.samples()
         yield system_metrics.FAILING_CHANNELS.of(len(self.delivery_failures()))
@@ -202,13 +220,18 @@ class SystemMonitor:
 
     def _evaluate(self) -> SystemCondition:
         """The current condition. Also counts the time without protection."""
-        now, snapshots = self._clock.monotonic(), self.facts.snapshots.value
+        now = self._clock.monotonic()
         running_s = now - self._retried_at
         if running_s > _RECOVERED_AFTER_S or (self.feed.leads(now) and self.feed.age_s(now) <= running_s):
             self._failure = None
+
+        snapshots = self.facts.value(SNAPSHOTS)
         count = len(snapshots.times) if snapshots else None
-        condition = condition_of(self.feed, now, count, self.facts.upgrade, self._failure, self._surroundings())
-        elapsed, self._evaluated_at = now - self._evaluated_at, now
+        upgrade = upgrade_sentence(self.facts.value(UPGRADE))
+        condition = condition_of(self.feed, now, count, upgrade, self._failure, self._surroundings())
+
+        elapsed = now - self._evaluated_at
+        self._evaluated_at = now
         self._unprotected_s += 0.0 if condition.assessment.holds else elapsed
         self._unprotected_for_s = 0.0 if condition.assessment.holds else self._unprotected_for_s + elapsed
         return condition
@@ -221,9 +244,10 @@ class SystemMonitor:
         status = self.feed.status if self._leads() else None
         published = self.feed.status.checks if self.feed.status else {}
         found = [*reported(self.feed.checks if status else published)]
-        found += faults.reasons_of(self.sites.findings if self.sites else ())
+        watched = [each.newest for each in self.watches]
+        found += (finding for each in watched for finding in each.findings if finding.is_fault)
         files = self.files.conditions(commits_of(status)) if status else ()
-        copy = self.source.copy if self.source else None
+        copy = next((each.copy for each in watched if each.copy), None)
         return Surroundings(
             setup=self.setup,
             faults=found,
@@ -241,10 +265,11 @@ class SystemMonitor:
         It is called while this process leads, a disaster would lose no more than the settings allow, and a fault could
         be reported. If no receiver works, the missing calls are the only way to say so.
         """
-        snapshots = self.facts.snapshots.value
+        snapshots = self.facts.value(SNAPSHOTS)
         if not self._leads() or (snapshots is not None and not snapshots.times):
             return None
-        assessment, channels = self._evaluate().assessment, self.notifier.channels
+        assessment = self._evaluate().assessment
+        channels = self.notifier.channels
         failing = {receiver_of(each) for each in assessment.reasons}
         if not assessment.holds or (channels and channels.keys() <= failing):
             return None
@@ -267,23 +292,24 @@ class SystemMonitor:
         yield from faults.of_stores(condition, self.notifier.log.open_faults())
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.status and self.feed.leads(self._clock.monotonic()):
-            for each in self.files.findings(commits_of(self.feed.status), self.notifier.log.open_faults()):
-                yield self.checks.unless_accepted(each) if each.severity is Severity.WARNING else each
-            yield from self.checks.alerts(self.notifier.log.open_faults())
-            yield from faults.of_upgrade(self.facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
-            yield from self._losses.findings(self.notifier.log.open_faults())
-            yield from self._servers.findings()
-            yield from map(self.checks.unless_accepted, faults.of_guard(commits_of(self.feed.status), self.setup))
-            yield from guard_faults.left_open(self.notifier.log.open_faults(), protected=condition.problem is None)
-            yield from self.source.findings if self.source else ()
-            yield from map(self.checks.unless_accepted, self.sites.findings if self.sites else ())
+            yield from self._leaders_findings(commits_of(self.feed.status), condition)
 
-    def _max_ages_s(self) -> Mapping[str, float]:
-        schedule, drills = self.limits.drills, self.facts.drills.value
-        if schedule is None:
-            return self.limits.max_ages_s
-        limit_s = schedule.max_age_s(drills.proven_at if drills else None, self._clock.now())
-        return {**self.limits.max_ages_s, "drill": limit_s}
+    def _leaders_findings(self, commits: Commits, condition: SystemCondition) -> Iterator[Finding]:
+        open_faults = self.notifier.log.open_faults()
+        unless_accepted = self.checks.unless_accepted
+        for each in self.files.findings(commits, open_faults):
+            yield unless_accepted(each) if each.severity is Severity.WARNING else each
+        yield from self.checks.alerts(open_faults)
+
+        age_s = upgrade_age_s(self.facts.value(UPGRADE), self._clock.now())
+        yield from faults.of_upgrade(age_s, self.limits.max_ages_s.get("upgrade", 0.0))
+        yield from self._losses.findings(open_faults)
+        yield from self._servers.findings()
+        yield from map(unless_accepted, faults.of_guard(commits, self.setup))
+        yield from guard_faults.left_open(open_faults, protected=condition.problem is None)
+        for watch in self.watches:
+            yield from watch.newest.alerts
+            yield from map(unless_accepted, watch.newest.findings)
 
     def _leads(self) -> bool:
         return self._led_site() is not None
@@ -293,7 +319,8 @@ class SystemMonitor:
 
     async def _read_beacon(self) -> None:
         """Read the leader's beacon if the process's own work does not, for example while it cannot connect."""
-        access, now = self._access, self._clock.monotonic()
+        access = self._access
+        now = self._clock.monotonic()
         if access is not None and not self.feed.leads(now) and now - self.feed.read_at > _MAX_READ_AGE_S:
             with suppress(BadInput):  # an outdated key file: the state becomes unknown
                 await find_leader(
@@ -302,7 +329,8 @@ class SystemMonitor:
 
     async def _look_for_erasure(self) -> None:
         """Find out whether the stores were erased, while commits are not known to be protected."""
-        access, now = self._access, self._clock.monotonic()
+        access = self._access
+        now = self._clock.monotonic()
         if access is None or now - self._contents_read_at < _CONTENTS_INTERVAL_S or self._evaluate().problem is None:
             return
         self._contents_read_at = now
@@ -311,7 +339,8 @@ class SystemMonitor:
 
     async def _wake_leader(self) -> None:
         """A leader is idle only until it knows of this process."""
-        access, status = self._access, self.feed.status
+        access = self._access
+        status = self.feed.status
         if self.feed.not_production is not None:
             return
         if access is not None and status is not None and not self._leads() and may_wake(status, self._clock):
@@ -321,17 +350,23 @@ class SystemMonitor:
         return self.feed.idle_since(self._clock.monotonic())
 
     async def _refresh_facts(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> None:
-        async def read_slot() -> float | None:
-            if (known := self.feed.slot_bytes(self._clock.monotonic())) is not None:
-                return known  # a login blocks the event loop for milliseconds
-            return await read_slot_bytes(primary(self.feed.status.site if self.feed.status else ""))
+        """Read the facts when they are due, and all of them when `threefold check` asks for that."""
+
+        def active_primary() -> PrimaryAddress:
+            return primary(self.feed.status.site if self.feed.status else "")
 
         await self._clock.sleep(min(self.limits.refresh_s, _MAX_INTERVAL_S))  # the protection starts first
         await after_starts(self._clock)
         while True:
             began = self._clock.monotonic()
-            await self.facts.refresh(access, read_slot, self.limits.refresh_s, self._idle_since())
-            due = self._clock.monotonic() + min(self.limits.refresh_s, SHORT_INTERVAL_S)
+            turn_s = min(self.limits.refresh_s, _SHORT_INTERVAL_S)
+            pace = RefreshPace(self.limits.refresh_s, self._idle_since())
+            await asyncio.gather(
+                self.facts.refresh(SLOT_BYTES, RefreshPace(turn_s), self.feed.slot_bytes(began), active_primary),
+                *(self.facts.refresh(fact, pace, access) for fact in (*MONITORED, *self.features.facts)),
+            )
+
+            due = self._clock.monotonic() + turn_s
             while self._clock.monotonic() < due and self.feed.checks_asked_at <= began:
                 await self._clock.sleep(_ASKED_POLL_S)
             if self.feed.checks_asked_at > began:

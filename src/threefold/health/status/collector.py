@@ -1,36 +1,41 @@
-"""Collects the status of a system (health/status/) from the stores and the primary, concurrently and in time."""
+"""Collects the status of a system from the stores and the primary, concurrently and in time."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Mapping
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from datetime import datetime
-from functools import partial
 from operator import methodcaller
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import Any, Final, TypeVar
 
-from threefold.features.drill.reports_wiring import schedule_of
-from threefold.features.undo.alerts.beacon import read_state
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
-from threefold.health.checks.job_checks import JobRecords
-from threefold.health.facts.fact_table import Drills, read_drills
-from threefold.health.facts.store_access import StoreAccess
-from threefold.health.monitor.site_faults import ask_archiver
+from threefold.health.facts.fact_cache import Fact, FactCache, KnownFacts, StoredFact
+from threefold.health.facts.fact_table import (
+    ARCHIVER,
+    DAMAGE,
+    FILES_AGENT,
+    FIRST_MANIFESTS,
+    HELD_BACK,
+    LOSSES,
+    OPEN_FORK,
+    STORED_SETS,
+    UPGRADE,
+    access_of,
+    upgrade_sentence,
+)
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.writable_servers import ask_hosts
 from threefold.health.rules.files_condition import BeaconSeen, SetCondition, assess_files
 from threefold.health.rules.judged_sets import wanted_sets, with_holds, with_restores
 from threefold.health.rules.judgement import Core
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.conclusion import UNJUDGED, concluded, is_elsewhere
-from threefold.health.status.drills import drill_status
-from threefold.health.status.recent import RecentAnswers
 from threefold.health.status.recovery_outlook import outlook_by_log
 from threefold.health.status.seen import commits_seen, leader_seen, stores_seen
 from threefold.health.status.sites_seen import active_dsn, read_sites
-from threefold.health.status.standing_form import StandingSeen
 from threefold.health.status.standing_seen import (
     or_remembered,
     read_despite,
@@ -43,13 +48,11 @@ from threefold.health.status.status_checks import (
     ApplicationsSeen,
     read_applications,
     read_findings,
-    read_stored_sets,
     with_own_clock,
     without_idle_requests,
 )
 from threefold.health.status.status_memory import GRACE_S, StatusMemory, prompt_answers
-from threefold.health.status.system_status import ProtectionStatus, Sites, SystemStatus
-from threefold.health.status.watcher import WatchSeen, watcher_of
+from threefold.health.status.system_status import CopySeen, ProtectionStatus, Sites, StandingSeen, SystemStatus
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.run_queue import run_queue_wait_s
 from threefold.kernel.output.finding import Finding, Severity
@@ -60,33 +63,22 @@ from threefold.protect.components import Components, named_stores, primary_of
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.primary_judgement import too_few_stores
 from threefold.protect.production.standing import ProductionRole, Standing
-from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.erased_stores import read_contents
-from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.idle_leader import wake_for_status
 from threefold.protect.reports.leader_beacon import LEADER, LeaderStatus, decode_each
-from threefold.protect.reports.lost_commits import Loss
 from threefold.protect.reports.store_memory import recall
-from threefold.protect.reports.stored_losses import StoredLosses
-from threefold.protect.sites.switch_steps import Switches
-from threefold.protect.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.recover.before.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
+from threefold.recover.estimate.estimate import DEFAULT_RATES
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.storage.quorum.upgrade_notice import find_notice
 from threefold.storage.stores.connection_observer import CONNECTIONS
-from threefold.storage.stores.store import Page, Unknown, Unmarked
-from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
-
-if TYPE_CHECKING:
-    from threefold.features.managed_database.assessment import CopyCondition
+from threefold.storage.stores.store import Unknown, Unmarked
 
 _TOTAL_TIMEOUT_S: Final = 1.8  # includes ``used_s``, the time that the start of a command has taken
 _MIN_TIMEOUT_S: Final = 0.8
@@ -97,16 +89,15 @@ _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, and other reads 
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _REQUESTS_IN_A_ROW: Final = 3  # each waits in the queue of a full line
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
-_UNKNOWN_SITES: Final = Sites(None, Switches(), {}, {}, "too few stores answer")
+_UNKNOWN_SITES: Final = Sites(trouble="too few stores answer")
 
 T = TypeVar("T")
 U = TypeVar("U")
-_Beacons = tuple[dict[str, object], dict[str, LeaderStatus], LeaderStatus | None, tuple[str, ...]]
-_PrimaryQuery = asyncio.Task[PrimaryAnswer | ThreefoldError]
 
 
 async def read_status(
     parts: Components,
+    features: HealthFeatures,
     *,
     used_s: float = 0.0,
     note: Callable[[str], None] = lambda _: None,
@@ -116,42 +107,66 @@ async def read_status(
 
     ``early`` receives the protection as soon as it is measured: a long log takes more time.
     """
-    queries = _Queries(parts, used_s)
+    queries = _Queries(parts, features, used_s)
     status = await queries.run(note, recognises=True)
     early(status)
     points = await queries.recovery_points(extend_deadline=all(store.answers for store in status.stores))
     limit_s = parts.settings.snapshot.max_replay_s
     outlook = outlook_by_log(status, points, limit_s) if isinstance(points, RecoveryPoints) else None
-    return SystemStatus(status, points, watcher_of(await queries.watcher(), status.at), outlook)
+    return SystemStatus(status, points, await queries.late_details(), outlook)
 
 
-async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
-    """Measure the protection: `read_status` without recovery points, watcher and applications that lack [[files]]."""
-    return await _Queries(parts, used_s).run()
+async def read_protection(parts: Components, features: HealthFeatures, *, used_s: float = 0.0) -> ProtectionStatus:
+    """Measure the protection: `read_status` without the long reads, and the applications that lack [[files]]."""
+    return await _Queries(parts, features, used_s).run()
 
 
-async def read_holds(parts: Components) -> bool:
+async def read_holds(parts: Components, features: HealthFeatures) -> bool:
     """Measure whether commits return with their protection. That needs neither the checks nor the applications."""
-    return (await _Queries(parts, 0.0).run(searches=False)).assessment.holds
+    return (await _Queries(parts, features, 0.0).run(searches=False)).assessment.holds
 
 
-async def read_again(parts: Components, memory: StatusMemory) -> ProtectionStatus:
+async def read_again(parts: Components, features: HealthFeatures, memory: StatusMemory) -> ProtectionStatus:
     """The protection as in `read_status`, for a process that measures it every few seconds."""
-    return await _Queries(parts, 0.0, memory).run(recognises=True)
+    return await _Queries(parts, features, 0.0, memory).run(recognises=True)
+
+
+@dataclass(frozen=True, slots=True)
+class _Beacons:
+    """The leader's beacons: each store's answer, the valid copies, the newest one, and the stores that vote."""
+
+    answers: Mapping[str, object]
+    copies: Mapping[str, LeaderStatus]
+    leader: LeaderStatus | None
+    voters: tuple[str, ...]
+
+
+@dataclass(slots=True)
+class _SiteQueries:
+    """The running queries of the PostgreSQL at ``dsn``."""
+
+    dsn: str
+    primary: asyncio.Task[PrimaryAnswer | ThreefoldError]
+    copy: asyncio.Task[CopySeen | None]
+    hosts: asyncio.Task[tuple[HostState, ...]]
 
 
 class _Queries:
     """The queries for one status. They share a deadline."""
 
-    def __init__(self, parts: Components, used_s: float, memory: StatusMemory | None = None) -> None:
-        self._memory = memory or StatusMemory(RecentAnswers(parts.clock))
+    def __init__(
+        self, parts: Components, features: HealthFeatures, used_s: float, memory: StatusMemory | None = None
+    ) -> None:
+        self._memory = memory or StatusMemory(facts=FactCache(parts.clock))
+        self._facts = self._memory.facts
+        self._features = features
         self._parts = parts
         self._all_stores = parts.all_stores
         self._settings = parts.settings
         self._coverage = coverage_of(parts.settings.files, parts.settings.system.accept)
         self._clock = parts.clock
         self._points_task: asyncio.Task[RecoveryPoints | ThreefoldError] | None = None
-        self._watcher_task: asyncio.Task[WatchSeen] | None = None
+        self._started: dict[StoredFact[Any], asyncio.Task[Any]] = {}  # the reads that several steps share
         self._obstacle: ThreefoldError | None = None  # why the machine of a replaced primary cannot use the stores
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
@@ -159,7 +174,7 @@ class _Queries:
     async def run(
         self, note: Callable[[str], None] | None = None, *, recognises: bool = False, searches: bool = True
     ) -> ProtectionStatus:
-        """Measure the protection. With ``note``, also start the reads for `recovery_points` and `watcher`.
+        """Measure the protection. With ``note``, also start the reads for `recovery_points` and `late_details`.
 
         Raises Refused or BadInput for outdated settings or keys, unless they are those of a replaced primary.
         """
@@ -173,78 +188,118 @@ class _Queries:
 
     async def _of_old_machine(self, obstacle: ThreefoldError) -> ProtectionStatus | None:
         """Describe a replaced primary whose machine cannot use the stores. Returns None for any other primary."""
-        settings, dsn = self._settings, self._memory.dsn or self._settings.system.dsn
-        seen = await with_only_here(await read_despite(obstacle, self._parts, dsn), self._parts, dsn)
-        if not (seen := or_remembered(seen, settings)).reasons:
+        settings = self._settings
+        dsn = self._memory.dsn or settings.system.dsn
+        standing = await read_despite(obstacle, self._parts, dsn)
+        standing = await with_only_here(standing, self._parts, dsn, self._features.losses)
+        standing = or_remembered(standing, settings)
+        if not standing.reasons:
             return None
+
         self._deadline = self._clock.monotonic() + _TOTAL_TIMEOUT_S
         commits = commits_seen(await self._query_primary(dsn), None, None, sync=settings.system.durability == "sync")
-        sites = Sites(None, Switches(), {}, {}, obstacle.message)
         status = ProtectionStatus(
-            settings.system.name, settings.system.site, self._clock.now(), UNJUDGED, sites, commits=commits
+            system=settings.system.name,
+            site=settings.system.site,
+            at=self._clock.now(),
+            assessment=UNJUDGED,
+            sites=Sites(trouble=obstacle.message),
+            commits=commits,
         )
-        return with_standing(concluded(status, Core(commits), (), ApplicationsSeen(), settings, recognises=False), seen)
+        status = concluded(status, Core(commits), (), ApplicationsSeen(), settings, self._features, recognises=False)
+        return with_standing(status, standing)
 
     async def _measure(
         self, note: Callable[[str], None] | None, *, recognises: bool, searches: bool
     ) -> ProtectionStatus:
-        """Do the work of `run` with the members."""
-        memory, recent, system = self._memory, self._memory.recent, self._settings.system
-        expected_dsn = memory.dsn or system.dsn
-        query, source, hosts = self._ask_site(expected_dsn)
-        (answers, beacons, leader, voters), query, asked = await self._read_current_leader(query, expected_dsn)
-        has_quorum = len(voters) - len(self._silent) >= QUORUM
+        """Do the work of `run` with the members. Each read starts as early as it can, and is awaited when needed."""
+        settings = self._settings
+
+        # The active site is not known yet, so the first queries go to the one that is expected.
+        site = self._ask_site(self._memory.dsn or settings.system.dsn)
+        beacons, was_woken = await self._read_current_leader(site)
+        leader = beacons.leader
+        has_quorum = len(beacons.voters) - len(self._silent) >= QUORUM
         await self._drop_outdated_answers(leader, has_quorum)
-        if note is not None and has_quorum:
-            self._start_long_reads(note)
-        snapshots = asyncio.create_task(
-            self._before_deadline(recent.get("snapshots", self._count_snapshots, bool), None)
-        )
-        upgrade = asyncio.create_task(recent.get("upgrade", self._read_upgrade, _is_known))
-        drills = asyncio.create_task(recent.get("drills", partial(self._read_drills, has_quorum), bool))
-        damage = asyncio.create_task(
-            recent.get("damage", partial(read_damage, self._parts.stores, self._parts.keyring), _is_known)
-        )
-        losses = asyncio.create_task(recent.get("losses", partial(self._read_losses, leader), _are_decided))
+
+        access = access_of(self._parts)
+        if has_quorum:
+            self._start_reads_with_quorum(note)
+        self._start(UPGRADE, DAMAGE)
+        snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
+        losses = asyncio.create_task(self._facts.get(LOSSES, access, leader))
         agents = asyncio.create_task(self._read_files_agents())
-        sets = asyncio.create_task(read_stored_sets(self._parts, recent)) if has_quorum else None
+
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if has_quorum:
             self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
-        sites = await self._before_deadline(read_sites(self._parts, memory), _UNKNOWN_SITES)
-        dsn = memory.dsn = active_dsn(self._settings, sites, leader) or self._settings.system.dsn
-        if dsn != expected_dsn:
-            source.cancel()
-            query, source, hosts = self._ask_site(dsn)
-        primary = await query
-        standing = asyncio.create_task(self._read_standing(dsn, primary, leader, answers, has_quorum))
-        checked = asyncio.create_task(self._check(dsn, primary, leader, drills, damage)) if searches else None
-        applications = asyncio.create_task(self._recognise(dsn, searches and isinstance(primary, PrimaryAnswer)))
+        sites = await self._before_deadline(read_sites(self._parts, self._memory), _UNKNOWN_SITES)
+        dsn = self._memory.dsn = active_dsn(settings, sites, leader) or settings.system.dsn
+        if dsn != site.dsn:
+            site.copy.cancel()
+            site = self._ask_site(dsn)
+
+        primary = await site.primary
+        primary_answers = isinstance(primary, PrimaryAnswer)
+        standing = asyncio.create_task(self._read_standing(dsn, primary, leader, beacons.answers, has_quorum))
+        checked = asyncio.create_task(self._check(dsn, primary, leader)) if searches else None
+        applications = asyncio.create_task(self._recognise(dsn, searches and primary_answers))
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
-        seen = leader_seen(leader, primary, self._clock.now(), asked=asked)
-        stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
-        commits = commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync")
-        upgrading, pending = await self._before_deadline(upgrade, None), leader is not None and leader.snapshot_pending
-        core, copy = Core(commits, seen, stores, await snapshots, pending, upgrading or ""), await source
-        erased = asyncio.create_task(self._find_erased(core, leader, answers))
-        if _has_no_epoch(seen) and sites.active is not None and isinstance(primary, PrimaryAnswer):
+
+        # The path of a commit: the primary, the leader and the stores.
+        seen = leader_seen(leader, primary, self._clock.now(), asked=was_woken)
+        commits = commits_seen(primary, leader, seen, sync=settings.system.durability == "sync")
+        upgrade = await self._answer(UPGRADE)
+        core = Core(
+            commits=commits,
+            leader=seen,
+            stores=stores_seen(beacons.voters, beacons.answers, beacons.copies, leader, seen.age_s if seen else None),
+            upgrade=upgrade_sentence(upgrade),
+            snapshots=await snapshots,
+            snapshot_pending=leader is not None and leader.snapshot_pending,
+        )
+        copy = await site.copy
+        erased = asyncio.create_task(self._find_erased(core, leader, beacons.answers))
+        if _has_no_epoch(seen) and sites.active is not None and primary_answers:
             core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
         # A server that is held back has its own finding, which names the older processes.
-        core = replace(core, is_starting=not core.held_back and is_starting(self._settings.folder, system.name))
+        core = replace(core, is_starting=not core.held_back and is_starting(settings.folder, settings.system.name))
+
         findings = await checked if checked else ()
-        history = await self._before_deadline(drills, None)
-        damaged, now = await self._before_deadline(damage, None), self._clock.now()
-        drilled = drill_status(history, schedule_of(self._settings), now) if history else None
+        answers: dict[object, Any] = {fact: await self._answer(fact) for fact in self._features.facts}
+        known: KnownFacts = answers.get
+        damage = await self._answer(DAMAGE)
+        now = self._clock.now()
         files, sizes = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
-        stored = await self._before_deadline(sets, None) if sets else None
-        found, lost = await applications, await self._before_deadline(losses, None)
+        sets = await self._answer(STORED_SETS)
+        recognised = await applications
+
         status = ProtectionStatus(
-            system.name, system.site, now, UNJUDGED, sites, stores, leader, seen, copy, drilled, damaged, files
+            system=settings.system.name,
+            site=settings.system.site,
+            at=now,
+            assessment=UNJUDGED,
+            sites=sites,
+            stores=core.stores,
+            leader=leader,
+            leader_seen=seen,
+            source=copy,
+            rates=self._features.rates(known) or DEFAULT_RATES,
+            details=tuple(detail for each in self._features.each for detail in each.details(settings, known, now)),
+            damage=damage,
+            files=files,
+            commits=commits,
+            manager=commits.manager,
+            losses=await self._before_deadline(losses, None),
+            hosts=await site.hosts,
+            stored_files=sizes,
+            stored_sets=None if sets is None else tuple(sets),
+            is_starting=core.is_starting,
         )
-        status = replace(status, commits=commits, losses=lost, hosts=await hosts, manager=commits.manager)
-        status = replace(status, stored_files=sizes, stored_sets=stored, is_starting=core.is_starting)
         findings = (*findings, *archiver)
-        status = concluded(status, core, findings, found, self._settings, recognises=recognises, erased=await erased)
+        status = concluded(
+            status, core, findings, recognised, settings, self._features, recognises=recognises, erased=await erased
+        )
         return with_standing(status, await standing)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
@@ -259,23 +314,49 @@ class _Queries:
         late = Unavailable("the stores did not list them in time", hint="run `threefold list`")
         return await self._before_deadline(self._points_task, late)
 
-    async def watcher(self) -> WatchSeen:
-        """The beacon of `threefold records watch`."""
-        unknown = self._obstacle or too_few_stores()
-        return unknown if self._watcher_task is None else await self._before_deadline(self._watcher_task, unknown)
+    async def late_details(self) -> tuple[object, ...]:
+        """Await the answers to the features' late facts."""
+        error = self._obstacle or too_few_stores()
+        return tuple([await self._answer(fact) or fact.after_error(error) for fact in self._features.late_facts])
 
-    def _ask_site(
-        self, dsn: str
-    ) -> tuple[
-        _PrimaryQuery,
-        asyncio.Task[CopyCondition | None],
-        asyncio.Task[tuple[HostState, ...]],
-    ]:
-        return (
-            asyncio.create_task(self._query_primary(dsn)),
-            asyncio.create_task(self._query_source(dsn)),
-            asyncio.create_task(self._query_hosts(dsn)),
+    def _start(self, *facts: StoredFact[Any]) -> None:
+        for fact in facts:
+            self._started[fact] = asyncio.create_task(self._facts.get(fact, access_of(self._parts)))
+
+    def _start_reads_with_quorum(self, note: Callable[[str], None] | None) -> None:
+        """Start the reads that would only use up time if two stores are silent. With ``note``, also the long ones."""
+        if note is not None:
+            self._points_task = asyncio.create_task(self._read_points(note))
+            self._start(*self._features.late_facts)
+        self._start(STORED_SETS, *self._features.facts)
+
+    async def _answer(self, fact: StoredFact[T]) -> T | None:
+        """Await the answer to a fact. It is None at the deadline, and if its read was not started."""
+        return await self._before_deadline(self._started[fact], None) if fact in self._started else None
+
+    async def _read_for_check(self, fact: StoredFact[T]) -> T | None:
+        """Give a check the answer that the status reads anyway, or else a new one."""
+        if fact in self._started:
+            answer: T = await asyncio.shield(self._started[fact])
+            return answer
+        if fact in self._features.facts:  # two stores are silent
+            return None
+        return await fact.read(access_of(self._parts))
+
+    def _ask_site(self, dsn: str) -> _SiteQueries:
+        return _SiteQueries(
+            dsn,
+            primary=asyncio.create_task(self._query_primary(dsn)),
+            copy=asyncio.create_task(self._features.read_copy(self._settings, dsn, _COPY_TIMEOUT_S)),
+            hosts=asyncio.create_task(self._query_hosts(dsn)),
         )
+
+    async def _count_snapshots(self) -> int | None:
+        """Return 1 if there is a snapshot, 0 if there is none, and None if that is unknown."""
+        first = await self._facts.get(FIRST_MANIFESTS, access_of(self._parts))
+        if self._memory.probe is not None:
+            self._memory.probe.manifests = first or {}
+        return None if first is None else min(len(first), 1)
 
     async def _read_points(self, note: Callable[[str], None]) -> RecoveryPoints | ThreefoldError:
         try:
@@ -283,58 +364,57 @@ class _Queries:
         except (Damaged, Unavailable) as error:  # the rest of the status is still valid
             return error
 
-    async def _read_watcher(self) -> WatchSeen:
-        try:
-            return await read_state(self._parts.stores, self._parts.keyring)
-        except ThreefoldError as error:
-            return error
-
-    async def _read_current_leader(self, query: _PrimaryQuery, dsn: str) -> tuple[_Beacons, _PrimaryQuery, bool]:
-        """Read the beacons, repeating that and ``query`` if needed. Also returns whether the leader was woken."""
+    async def _read_current_leader(self, site: _SiteQueries) -> tuple[_Beacons, bool]:
+        """Read the beacons, repeating that and the primary's query if needed. Also says whether it woke the leader."""
         queued_s = run_queue_wait_s()
         found = await self._read_leader()
-        if len(found[3]) - len(self._silent) < QUORUM and run_queue_wait_s() - queued_s > _STARVED_S:
+        if len(found.voters) - len(self._silent) < QUORUM and run_queue_wait_s() - queued_s > _STARVED_S:
             # On an overloaded machine, this process was too slow. It must not blame the primary or a healthy store.
-            is_late = isinstance(await query, Unavailable)
+            is_late = isinstance(await site.primary, Unavailable)
             self._deadline = self._clock.monotonic() + _TOTAL_TIMEOUT_S + _MIN_TIMEOUT_S
-            query = asyncio.create_task(self._query_primary(dsn)) if is_late else query
+            if is_late:
+                site.primary = asyncio.create_task(self._query_primary(site.dsn))
             found = await self._read_leader()
-        _, beacons, leader, _ = found
-        if asked := leader is not None and await self._wake(beacons):
-            await query  # its time determines the beacon's age, so it must not precede the wait
-            query = asyncio.create_task(self._query_primary(dsn))
+
+        was_woken = found.leader is not None and await self._wake(found.copies)
+        if was_woken:
+            await site.primary  # its time determines the beacon's age, so it must not precede the wait
+            site.primary = asyncio.create_task(self._query_primary(site.dsn))
             found = await self._read_leader()
-        return found, query, asked
+        return found, was_woken
 
     async def _read_leader(self) -> _Beacons:
-        """The stores' answers, their beacons, the newest one, and the voters. Chooses the stores for the rest."""
-        recent = self._memory.recent
-        read_membership = asyncio.create_task(recent.get("membership", self._read_membership, keep=bool))
-        read, deadline = methodcaller("read", LEADER), self._deadline - GRACE_S
+        """Read the leader's beacon from each store, and choose the stores for the other reads."""
+        reading_membership = asyncio.create_task(self._facts.get(_MEMBERSHIP, self))
+        read = methodcaller("read", LEADER)
+        deadline = self._deadline - GRACE_S
         answers = await prompt_answers(self._all_stores, read, self._clock, deadline, self._memory.silent)
-        membership = await read_membership or INITIAL_MEMBERSHIP
-        beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
-        leader = max(beacons.values(), key=lambda each: (each.epoch, each.beat), default=None)
+        membership = await reading_membership or INITIAL_MEMBERSHIP
+
+        copies = decode_each(answers, self._parts.keyring, len(self._all_stores))
+        leader = max(copies.values(), key=lambda each: (each.epoch, each.beat), default=None)
         voters = named_stores(self._settings).voters(membership)
         self._parts = self._with_answering_stores(voters, answers, membership)
         self._silent = _silent_stores(voters, answers)
-        return answers, beacons, leader, voters
+        return _Beacons(answers, copies, leader, voters)
 
-    async def _wake(self, beacons: dict[str, LeaderStatus]) -> bool:
+    async def _wake(self, beacons: Mapping[str, LeaderStatus]) -> bool:
         began = self._clock.monotonic()
         asked = await wake_for_status(self._parts, beacons.values())
         self._deadline += self._clock.monotonic() - began + (_MIN_TIMEOUT_S if asked else 0)
         return asked
 
     async def _drop_outdated_answers(self, leader: LeaderStatus | None, has_quorum: bool) -> None:
-        probe, looked = self._memory.probe, None
+        probe = self._memory.probe
+        looked = None
         if probe is not None and has_quorum:
             looked = await self._before_deadline(probe.look(self._parts.stores), object())
         led = (leader.epoch, leader.state, leader.snapshot_pending, leader.voters) if leader else ()
         found = [each.id for each in reported(leader.checks)] if leader else []
-        self._memory.recent.expect((led, looked, *found))
+        self._facts.expect((led, looked, *found))
 
-    async def _read_membership(self) -> Membership | None:
+    async def read_membership(self) -> Membership | None:
+        """Read the newest membership from the stores that are not silent. Returns None if it is unknown."""
         silent = self._memory.silent
         query = newest_announcement(
             tuple(silent.without(self._all_stores) if silent else self._all_stores), self._parts.keyring
@@ -355,7 +435,8 @@ class _Queries:
 
     async def _read_files_agents(self) -> dict[str, BeaconSeen]:
         names = {each.standby for each in self._settings.files}
-        seen = await asyncio.gather(*(find_agent(self._parts.stores, self._parts.keyring, name) for name in names))
+        access = access_of(self._parts)
+        seen = await asyncio.gather(*(self._facts.get(FILES_AGENT.about(name), access, name) for name in names))
         return dict(zip(names, seen, strict=True))
 
     async def _assess_files(
@@ -373,13 +454,8 @@ class _Queries:
     async def _recognise(self, dsn: str, is_wanted: bool) -> ApplicationsSeen:
         if not is_wanted:
             return ApplicationsSeen()
-        return await read_applications(
-            self._coverage, lambda: self._primary(dsn)[0].dsn, self._memory.recent, self._clock
-        )
-
-    def _start_long_reads(self, note: Callable[[str], None]) -> None:
-        self._points_task = asyncio.create_task(self._read_points(note))
-        self._watcher_task = asyncio.create_task(self._read_watcher())
+        address, _ = self._primary(dsn)  # the primary has answered, so this cannot fail
+        return await read_applications(self._coverage, address.dsn, self._facts, self._clock)
 
     async def _read_standing(
         self,
@@ -401,22 +477,9 @@ class _Queries:
             is_up = isinstance(primary, PrimaryAnswer)
             seen = await read_despite(too_few_stores(), parts, dsn) if is_up else StandingSeen()
         if seen.standing in {Standing(ProductionRole.PRODUCTION), Standing(ProductionRole.COPY)}:
-            fork = self._memory.recent.get("fork", self._read_fork, lambda found: not isinstance(found, ThreefoldError))
+            fork = self._facts.get(OPEN_FORK, access_of(self._parts))
             return with_open_fork(seen, await self._before_deadline(fork, too_few_stores()), self._settings)
-        return or_remembered(await with_only_here(seen, self._parts, dsn), self._settings)
-
-    async def _read_fork(self) -> OpenFork | ThreefoldError | None:
-        try:
-            return await StoredFork(self._parts.stores, self._parts.keyring, self._clock).read_open()
-        except ThreefoldError as error:
-            return error
-
-    async def _read_losses(self, leader: LeaderStatus | None) -> tuple[Loss, ...] | None:
-        stored = StoredLosses(self._parts.stores, self._parts.keyring, self._clock)
-        try:
-            return await stored.read(await stored.parts_before(leader)) if leader else None
-        except ThreefoldError:
-            return None
+        return or_remembered(await with_only_here(seen, self._parts, dsn, self._features.losses), self._settings)
 
     def _primary(self, dsn: str) -> tuple[PrimaryAddress, bool]:
         """The address, and whether it has several hosts. Raises BadInput."""
@@ -431,27 +494,9 @@ class _Queries:
         except ThreefoldError:  # the query of the primary reports it
             return ()
 
-    async def _read_upgrade(self) -> str | None:
-        notice, certain = await find_notice(self._parts.stores, self._parts.keyring)
-        return notice.sentence if notice.in_progress else "" if certain else None
-
-    def _access(self) -> StoreAccess:
-        return StoreAccess(self._parts.stores, self._parts.keyring, self._parts.health, self._clock)
-
-    async def _read_drills(self, has_quorum: bool) -> Drills | None:
-        try:
-            return await read_drills(self._access()) if has_quorum else None
-        except ThreefoldError:
-            return None
-
     async def _held_back(self, dsn: str) -> Finding | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
-        from threefold.health.requirements.log_check import held_back  # noqa: PLC0415 - only without a leader
-
-        parts, primary = self._parts, primary_of(self._settings, dsn)
-        gate = partial(parts.registry.gate, takes_over=True)
-        read = partial(held_back, parts.stores, parts.keyring, parts.clock, primary, parts.membership, gate)
-        error = await self._memory.recent.get("held back", read)
+        error = await self._facts.get(HELD_BACK, self._parts, primary_of(self._settings, dsn))
         return Finding("leader", Severity.CRITICAL, error.message, error.hint) if error else None
 
     async def _find_erased(
@@ -467,15 +512,6 @@ class _Queries:
         ]
         return (await read_contents(stores, epoch, _JOURNAL_TIMEOUT_S, silent=silent)).finding()
 
-    async def _count_snapshots(self) -> int | None:
-        stores = self._parts.stores
-        answers = await asyncio.gather(*(store.list(SNAPSHOTS, limit=1) for store in stores.values()))
-        pages = {name: page for name, page in zip(stores, answers, strict=True) if isinstance(page, Page)}
-        first = {name: page.objects[0].key for name, page in pages.items() if page.objects}
-        if self._memory.probe is not None:
-            self._memory.probe.manifests = first
-        return 1 if first else 0 if len(pages) >= QUORUM else None
-
     async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
         try:
             primary, several = self._primary(dsn)
@@ -489,40 +525,34 @@ class _Queries:
             return error
 
     async def _check(
-        self,
-        dsn: str,
-        primary: PrimaryAnswer | ThreefoldError,
-        leader: LeaderStatus | None,
-        drills: Awaitable[Drills | None],
-        damage: Awaitable[KnownDamage | None],
+        self, dsn: str, primary: PrimaryAnswer | ThreefoldError, leader: LeaderStatus | None
     ) -> tuple[Finding, ...]:
         def address() -> PrimaryAddress:
             if isinstance(primary, Unavailable):  # further logins would only take time
                 raise primary
             return self._primary(dsn)[0]
 
-        records = JobRecords.in_stores(self._access())
-        records = replace(records, drills=partial(asyncio.shield, drills), damage=partial(asyncio.shield, damage))
-        context = Context(self._parts, address, records, _COPY_TIMEOUT_S, leader_is_elsewhere=is_elsewhere(leader))
+        context = Context(
+            parts=self._parts,
+            primary=address,
+            read_fact=self._read_for_check,
+            timeout_s=_COPY_TIMEOUT_S,
+            leader_is_elsewhere=is_elsewhere(leader),
+        )
         left_s = max(self._deadline - self._clock.monotonic(), 0.05)
-        checks = without_idle_requests(checks_of(context)) if self._memory.is_permanent else checks_of(context)
+        checks = checks_of(context, self._features)
+        if self._memory.is_permanent:
+            checks = without_idle_requests(checks)
         checks = with_own_clock(checks, leader, self._clock.now())
-        return await read_findings(checks, leader, self._memory.recent, left_s)
+        return await read_findings(checks, leader, self._facts, left_s)
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError) or primary.archiver == "off":
             return []
-        read = partial(ask_archiver, self._primary(dsn)[0].dsn, _COPY_TIMEOUT_S)
-        if primary.archiver == "failed":
-            return (await read()).findings
-        return (await self._memory.recent.get("archiver", read, lambda found: found.idle)).findings
-
-    async def _query_source(self, dsn: str) -> CopyCondition | None:
-        if self._settings.source is None:
-            return None
-        from threefold.features.managed_database.source_wiring import copy_condition  # noqa: PLC0415 - only with [source]
-
-        return await copy_condition(self._settings, dsn, _COPY_TIMEOUT_S)
+        address, _ = self._primary(dsn)
+        if primary.archiver == "failed":  # a kept answer would be outdated
+            return (await ARCHIVER.read(address.dsn, _COPY_TIMEOUT_S)).findings
+        return (await self._facts.get(ARCHIVER, address.dsn, _COPY_TIMEOUT_S)).findings
 
     async def _before_deadline(self, work: Coroutine[Any, Any, T] | asyncio.Task[T], default: U) -> T | U:
         """The result of ``work``, or ``default`` at the deadline. The task is then cancelled, and not awaited."""
@@ -536,16 +566,11 @@ class _Queries:
         return default
 
 
+_MEMBERSHIP: Final = Fact(name="membership", read=_Queries.read_membership)
+
+
 def _has_no_epoch(leader: LeaderSeen | None) -> bool:
     return leader is not None and (not leader.lives or leader.state == "between-epochs")
-
-
-def _is_known(answer: object) -> bool:
-    return answer is not None
-
-
-def _are_decided(losses: tuple[Loss, ...] | None) -> bool:
-    return losses is not None and not any(each.undecided for each in losses)
 
 
 def _silent_stores(voters: tuple[str, ...], answers: Mapping[str, object]) -> list[str]:

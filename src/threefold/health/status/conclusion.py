@@ -8,11 +8,11 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.health.checks.survival import survival_of
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.rules.files_condition import with_lost_data
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Assessment, Protection
-from threefold.health.status.sites_seen import standby_findings
 from threefold.health.status.status_checks import ApplicationsSeen, without_measured
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.finding import Finding
@@ -31,6 +31,7 @@ def concluded(
     findings: Sequence[Finding],
     seen: ApplicationsSeen,
     settings: Settings,
+    features: HealthFeatures,
     *,
     recognises: bool,
     erased: Finding | None = None,
@@ -41,9 +42,10 @@ def concluded(
     faults = without_measured(
         findings, seen, knows_sets=status.stored_sets is not None, sees_folders=not is_elsewhere(status.leader)
     )
+    of_features = [finding for each in features.each for finding in each.faults(settings, status)]
     around = Surroundings(
         setup=setup_of(settings),
-        faults=[*standby_findings(settings, status.sites, status.at), *faults],
+        faults=[*of_features, *faults],
         files=status.files,
         losses=status.losses if status.leader else (),
         hosts=status.hosts,

@@ -7,30 +7,26 @@ from dataclasses import asdict, fields, replace
 from datetime import timedelta
 from typing import Any
 
-from threefold.features.drill.reports.drill_schedule import day_of
-from threefold.features.failover.states import SystemState, state_after
+from threefold.health.health_feature import HealthFeatures, with_inserted
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line
-from threefold.health.rules.protection import Assessment, Protection, state_of
-from threefold.health.status.copy_form import copy_json
-from threefold.health.status.drills import DrillStatus
-from threefold.health.status.standing_form import standing_json
-from threefold.health.status.system_status import ProtectionStatus, Sites, SystemStatus
+from threefold.health.rules.protection import state_of
+from threefold.health.status.system_status import ProtectionStatus, StandingSeen, SystemStatus
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.json_value import json_value
 from threefold.protect.applications.left_out import LeftOut
 from threefold.protect.reports.leader_beacon import PACE_FIELDS, LeaderStatus, leader_record
 from threefold.protect.reports.lost_commits import Loss, LossCount
-from threefold.protect.sites.switch_steps import Switch, Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints, points_json
 from threefold.storage.vault.chunk_store import SnapshotCatalogue
 
 
-def status_json(whole: SystemStatus) -> dict[str, Any]:
-    status, points, watcher = whole.protection, whole.points, whole.watcher
+def status_json(whole: SystemStatus, features: HealthFeatures) -> dict[str, Any]:
+    status = whole.protection
+    points = whole.points
     age = status.leader_seen.age_s if status.leader_seen else None
-    facts = {
+    facts: dict[str, object] = {
         "system": status.system,
         "site": status.site,
         "leader": _leader_facts(status),
@@ -39,24 +35,15 @@ def status_json(whole: SystemStatus) -> dict[str, Any]:
             points if isinstance(points, RecoveryPoints) else RecoveryPoints(None, SnapshotCatalogue((), {}, (), ()))
         ),
         "trouble": "" if isinstance(points, RecoveryPoints) else points.message,
-        **_sites_facts(status.sites, status.assessment),
         **_protection_facts(status),
-        "watcher": {
-            "state": watcher.state,
-            "reason": watcher.reason,
-            "checked_at": watcher.beacon.checked_at or None,
-            "webhook_trouble": watcher.beacon.webhook_trouble,
-        },
-        "alerts": [asdict(each) for each in watcher.alerts],
-        "drills": status.drills and _drill_facts(status.drills),
         "recovery_estimate": whole.outlook and asdict(whole.outlook),
         "damaged_pages": status.damage and _damage_facts(status.damage),
         "applications_without_files": [
             {"name": each.preset.name, "database": each.database} for each in status.applications
         ],
-        **({"source": copy_json(status.source)} if status.source else {}),
     }
-    return dict(json_value(facts))
+    additions = [(each.json_after, each.json_fields(whole)) for each in features.each]
+    return dict(json_value(with_inserted(facts, additions)))
 
 
 def systems_json(systems: Sequence[ProtectionStatus]) -> dict[str, Any]:
@@ -74,7 +61,7 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
     return {
         "protected": assessment.protected,
         "protection": assessment.protection.value,
-        "standing": standing_json(status.standing),
+        "standing": _standing_json(status.standing),
         "nobody_can_save": assessment.nobody_can_save,
         "guard_stands_in": assessment.goes_on,
         "way_out": assessment.way_out,
@@ -102,8 +89,8 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
         ],
         "attack": status.survival and status.survival.record(),
         "line": _line_facts(status),
-        "files": [set_json(each) for each in status.files],
-        "left_out": [left_out_json(each) for each in status.left_out],
+        "files": [_set_json(each) for each in status.files],
+        "left_out": [_left_out_json(each) for each in status.left_out],
         "files_notes": list(status.files_notes),
         "stored_sets": None if status.stored_sets is None else list(status.stored_sets),
         "manager": status.manager and status.manager.record(),
@@ -116,7 +103,8 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
 
 
 def _line_facts(status: ProtectionStatus) -> dict[str, Any]:
-    line, backlog = current_line(status.leader_seen), status.backlog
+    line = current_line(status.leader_seen)
+    backlog = status.backlog
     seconds = backlog.seconds if backlog else 0.0
     return {
         "full": backlog is not None,
@@ -157,69 +145,20 @@ def _leader_with_silent_stores(status: ProtectionStatus) -> LeaderStatus | None:
     return replace(status.leader, stores=tuple(lines))
 
 
-def _sites_facts(sites: Sites, assessment: Assessment) -> dict[str, Any]:
-    active, newest = sites.active, sites.switches.newest
-    return {
-        "active_site": active.site if active else None,
-        "state": _state(sites.switches, assessment).value if active else "unknown",
-        "switch": _switch_facts(newest, sites.since_order_s) if newest else None,
-        "agents": {
-            name: {**asdict(agent), "beacon_age_seconds": round(sites.ages[name], 1)}
-            for name, agent in sites.agents.items()
-        },
-        "deficiency": dict(sites.deficiency or {}),
-        "former_primary": {"site": sites.former[0], "data_dir": sites.former[1]} if sites.former else None,
-        "sites_trouble": sites.trouble,
-    }
-
-
-def _state(switches: Switches, assessment: Assessment) -> SystemState:
-    """The state that the last switch reached, by the journal. The assessment shows whether it is still protected."""
-    state = state_after(switches.all)
-    if state is not SystemState.PROTECTED or assessment.protected:
-        return state
-    return SystemState.SUSPECT if assessment.protection is Protection.UNKNOWN else SystemState.SERVING_UNPROTECTED
-
-
-def _switch_facts(newest: Switch, since_order_s: float | None) -> dict[str, Any]:
-    return {
-        "number": newest.number,
-        "from": newest.source,
-        "to": newest.target,
-        "planned": newest.planned,
-        "step": newest.last.kind.value,
-        "under_way": newest.under_way,
-        "concluded": newest.concluded,
-        "seconds": {step.kind.value: step.seconds for step in newest.steps},
-        "seconds_since_order": None if newest.concluded or since_order_s is None else round(since_order_s, 1),
-        "reason": newest.order.facts.get("reason", ""),
-    }
-
-
-def _drill_facts(drills: DrillStatus) -> dict[str, Any]:
-    passed = drills.history.passed
-    return {
-        "last_passed": passed and passed.began_at,
-        "deviations": passed and passed.deviations,
-        "next_due": day_of(drills.due.next_due),
-        "overdue": any(each.id == "drill" for each in drills.faults),
-        "failed": drills.history.failed is not None,
-    }
-
-
 def _damage_facts(damage: KnownDamage) -> list[dict[str, Any]]:
     return [
         {"server": each.server, "since": each.since, **asdict(file)} for each in damage.servers for file in each.files
     ]
 
 
-def left_out_json(gap: LeftOut) -> dict[str, Any]:
+def _left_out_json(gap: LeftOut) -> dict[str, Any]:
     return {"key": gap.key, "text": gap.text, "hint": gap.hint, "accepted": gap.accepted}
 
 
-def set_json(condition: SetCondition) -> dict[str, Any]:
+def _set_json(condition: SetCondition) -> dict[str, Any]:
     """The counts are null unless a running agent reports the set."""
-    wanted, status = condition.wanted, asdict(condition.status) if condition.status else {}
+    wanted = condition.wanted
+    status = asdict(condition.status) if condition.status else {}
     return {
         "name": wanted.name,
         "path": status.get("path", wanted.path),
@@ -250,4 +189,18 @@ def loss_json(loss: Loss) -> dict[str, Any]:
         "ended": loss.part.ended,
         **count,
         "accepted": loss.accepted and asdict(loss.accepted),
+    }
+
+
+def _standing_json(seen: StandingSeen) -> dict[str, Any]:
+    """Return the field ``standing`` of `threefold status`."""
+    by = seen.standing.by if seen.standing else None
+    count = asdict(seen.only_here) if seen.only_here else None
+    fork = seen.open_fork
+    return {
+        "state": seen.standing.role.value if seen.standing else "unknown",
+        "replaced_by": by and {"server": by.server, "host": by.host, "at": by.at, "cause": str(by.cause)},
+        "only_here": count and {name: count[name] for name in ("transactions", "exact", "first", "last", "tables")},
+        "open_fork": fork and {"host": fork.host, "parted_at": fork.parted_at, "seen_at": fork.seen_at},
+        "open_fork_known": seen.knows_fork,
     }

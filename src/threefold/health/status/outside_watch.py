@@ -2,31 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
 import ipaddress
 import os
 import socket
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from datetime import datetime
-from functools import cache, partial
+from functools import cache
 from typing import Final
 from urllib.parse import urlsplit
 
 import psutil
 
-from threefold.health.alerts.alerts_wiring import heartbeat_url, receivers_of
+from threefold.health.alerts.alerts_wiring import heartbeat_url
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.daemon_thread import in_own_thread
-from threefold.protect.components import Components
-from threefold.protect.registry import registration
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.beacons import decode_copies, list_beacons
-from threefold.storage.stores.fan_out import answers_before_deadline
 
 _LOOKUP_S: Final = 0.5
-_STORES_S: Final = 2.0
 _HOST_OF_CONTAINER: Final = {"host.docker.internal", "host.containers.internal"}
 
 
@@ -73,27 +66,3 @@ def _lookup(host: str) -> Future[list[str]]:
     lookup = in_own_thread(lambda: [str(each[4][0]) for each in socket.getaddrinfo(host, None)])
     wait([lookup], _LOOKUP_S)
     return lookup
-
-
-async def sentinel_hosts(parts: Components) -> tuple[str, ...] | None:
-    """Return the hosts whose sentinels have registered recently, or None if the stores are too slow.
-
-    Without a receiver, a sentinel reports nothing, and the stores are not asked.
-    """
-    if not set(receivers_of(parts.settings)) - {"heartbeat"}:
-        return ()
-    with suppress(TimeoutError):
-        async with asyncio.timeout(_STORES_S):
-            keys = await list_beacons(parts.stores, f"{registration.PREFIX}sentinel-")
-            return tuple(filter(None, await asyncio.gather(*(_recent_host(parts, key) for key in keys))))
-    return None
-
-
-async def _recent_host(parts: Components, key: str) -> str:
-    """Return the host of the registration at ``key``, or "" if that is too old for a running process."""
-    answers = await answers_before_deadline(parts.stores, lambda store: store.read(key))
-    copies = decode_copies(answers, partial(registration.decode, key=key, keyring=parts.keyring))
-    process = copies.newest(lambda each: each.seen)
-    if process is None or parts.clock.now() - datetime.fromisoformat(process.seen) > registration.SILENCE:
-        return ""
-    return process.host

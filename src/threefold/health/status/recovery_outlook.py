@@ -8,7 +8,7 @@ from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.estimate.current_estimate import RecoveryOutlook, outlook_of, snapshots_of
-from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, about, rates_sentences, sizes_text
+from threefold.recover.estimate.estimate import about, rates_sentences, sizes_text
 from threefold.storage.vault.manifest import Summary
 
 LONG_LOG_HINT: Final = "run `threefold snapshot`; the leader's log says when it tries one"
@@ -20,7 +20,7 @@ def outlook_by_log(
     """Estimate a recovery up to the end of the log that was read. None if there is no usable snapshot."""
     if points.extent is None:
         return None
-    return outlook_of(points.usable, points.extent.end, status.stored_files, _rates(status), max_replay_s)
+    return outlook_of(points.usable, points.extent.end, status.stored_files, status.rates, max_replay_s)
 
 
 def outlook_by_leader(
@@ -30,7 +30,7 @@ def outlook_by_leader(
     if (leader := status.leader) is None:
         return None
     usable = snapshots_of(leader, summaries)
-    return outlook_of(usable, leader.settled, status.stored_files, _rates(status), max_replay_s)
+    return outlook_of(usable, leader.settled, status.stored_files, status.rates, max_replay_s)
 
 
 def basis(outlook: RecoveryOutlook) -> list[str]:
@@ -49,7 +49,3 @@ def long_log(outlook: RecoveryOutlook) -> str:
         return ""
     limit = exact_duration(outlook.max_replay_seconds or 0)
     return f"The log takes {about(outlook.seconds.log)} to replay, more than [snapshot] max_replay = {limit}."
-
-
-def _rates(status: ProtectionStatus) -> Rates:
-    return status.drills.history.rates if status.drills else DEFAULT_RATES

@@ -8,15 +8,16 @@ from __future__ import annotations
 import shlex
 import socket
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from threefold.features.drill.reports.drill_schedule import DrillHistory, day_of
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.checks.site_stores import site_finding, stores_at_site
 from threefold.health.checks.survival import worth_saying
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.status.outside_watch import has_connected_site, has_outside_desk, has_outside_heartbeat
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel import local_files
 from threefold.kernel.installation import in_image, systemd_runs
@@ -35,26 +36,7 @@ from threefold.storage.stores.keeping import ATTACK_PAGE
 _THIS_MACHINE: Final = "this machine"
 
 
-@dataclass(frozen=True, slots=True)
-class SetupItem:
-    """One entry of the list. ``key`` is reboot, alerts, watch, stores, attack or drill; ``title`` is the goal.
-
-    ``done`` is None if it is unknown. ``text`` says what is true now. ``command`` completes the entry, after what
-    ``text`` asks for, and is empty when it is done. ``page`` is the manual's page about it.
-    """
-
-    key: str
-    title: str
-    done: bool | None
-    text: str
-    command: str
-    page: str
-
-    def record(self) -> dict[str, Any]:
-        return asdict(self)
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SetupHost:
     """What starts Threefold on this machine.
 
@@ -73,7 +55,9 @@ class SetupHost:
     has_site: bool = False  # this is an emergency desk, and its site reports to it
 
 
-def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path | None = None) -> list[SetupItem]:
+def setup_list(
+    settings: Settings, status: ProtectionStatus | None, features: HealthFeatures, config: Path | None = None
+) -> list[SetupItem]:
     """Return the entries, without asking a store. ``config``: the settings file, by default the folder's own."""
     leader = status.leader.host if status and status.leader else ""
     faults = reported(status.leader.checks) if status and status.leader else ()
@@ -89,11 +73,11 @@ def setup_list(settings: Settings, status: ProtectionStatus | None, config: Path
         has_desk=has_outside_desk(settings) and all(each.id != "desk-away" for each in faults),
         has_site=has_connected_site(settings) and all(each.id != "site-silent" for each in faults),
     )
-    drills = status.drills.history if status and status.drills else None
     silent = [store.name for store in status.stores if not store.answers] if status else []
     config = config or settings.folder / local_files.SETTINGS
     survival = worth_saying(settings, status.survival if status else None)
-    items = decide(settings, config, host, receivers_of(settings), drills, silent=silent, survival=survival)
+    items = decide(settings, config, host, receivers_of(settings), silent=silent, survival=survival)
+    items += (item for each in features.each for item in each.setup_items(status, _option(config)))
     return [as_running(each, faults, host, config) for each in items]
 
 
@@ -108,7 +92,7 @@ def as_running(item: SetupItem, faults: Sequence[Finding], host: SetupHost, conf
         return replace(item, done=None, text=text, command=host.restart if host.enabled & {"protect", "up"} else "")
     if needs_heartbeat and "alerts/heartbeat" in causes:
         text = "The heartbeat cannot be called, so a loss of the machine may tell nobody."
-        return replace(item, done=None, text=text, command=f"threefold alerts set --config {shlex.quote(str(config))}")
+        return replace(item, done=None, text=text, command=f"threefold alerts set {_option(config)}")
     return item
 
 
@@ -125,21 +109,23 @@ def decide(
     config: Path,
     host: SetupHost,
     receivers: Sequence[str],
-    drills: DrillHistory | None,
     *,
     silent: Sequence[str] = (),
     survival: Survival | None = None,
 ) -> list[SetupItem]:
-    """Decide each entry. ``drills`` is None if the stores did not answer. ``silent``: those that do not answer."""
-    option = f"--config {shlex.quote(str(config))}"
+    """Decide each entry of the core. ``silent`` has the stores that do not answer."""
+    option = _option(config)
     return [
         _reboot(settings, config, host),
         _alerts(receivers, option),
         _watch(host, receivers, option),
         _stores(settings, silent, option),
         *([_attack(survival, option)] if survival else []),
-        _drill(drills, option),
     ]
+
+
+def _option(config: Path) -> str:
+    return f"--config {shlex.quote(str(config))}"
 
 
 def _reboot(settings: Settings, config: Path, host: SetupHost) -> SetupItem:
@@ -158,7 +144,9 @@ def _reboot(settings: Settings, config: Path, host: SetupHost) -> SetupItem:
         text = "Nothing starts Threefold after a reboot or a closed terminal."
         text += "" if host.has_systemd else " Its services need systemd, which does not run on this machine."
     page = "docs/howto/run-as-a-service.md"
-    return SetupItem("reboot", "Survives a reboot", done, text, "" if done else command, page)
+    return SetupItem(
+        key="reboot", title="Survives a reboot", done=done, text=text, command="" if done else command, page=page
+    )
 
 
 def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
@@ -167,7 +155,9 @@ def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
         text = "No alert is sent when something fails."
         command = f"threefold alerts set {option}"
     page = "docs/tutorial/alerts.md"
-    return SetupItem("alerts", "Alerts have a receiver", bool(receivers), text, command, page)
+    return SetupItem(
+        key="alerts", title="Alerts have a receiver", done=bool(receivers), text=text, command=command, page=page
+    )
 
 
 def _watch(host: SetupHost, receivers: Sequence[str], option: str) -> SetupItem:
@@ -194,7 +184,7 @@ def _watch(host: SetupHost, receivers: Sequence[str], option: str) -> SetupItem:
         text = f"Threefold watches from {together(list(watchers))}."
     command = "" if done else f"threefold alerts set {option}"
     page = "docs/tutorial/alerts.md"
-    return SetupItem("watch", "Watched from outside", done, text, command, page)
+    return SetupItem(key="watch", title="Watched from outside", done=done, text=text, command=command, page=page)
 
 
 def _stores(settings: Settings, silent: Sequence[str], option: str) -> SetupItem:
@@ -216,7 +206,9 @@ def _stores(settings: Settings, silent: Sequence[str], option: str) -> SetupItem
         text = f'{risk} Add a [[store]] elsewhere with replaces = "{names[-1]}", test it, and restart Threefold.'
         command = f"threefold store replace {names[-1]} --dry-run {option}"
     page = "docs/howto/replace-a-store.md"
-    return SetupItem("stores", "Stores have separate addresses", not command, text, command, page)
+    return SetupItem(
+        key="stores", title="Stores have separate addresses", done=not command, text=text, command=command, page=page
+    )
 
 
 def _lost_together(settings: Settings) -> tuple[list[str], str]:
@@ -247,18 +239,11 @@ def _attack(survival: Survival, option: str) -> SetupItem:
     if not survival.survives:
         text += f" Let two stores keep deleted copies ({ATTACK_PAGE}), and test them."
         command = f"threefold check {option}"
-    return SetupItem("attack", "The copies survive an attacker", survival.survives, text, command, ATTACK_PAGE)
-
-
-def _drill(drills: DrillHistory | None, option: str) -> SetupItem:
-    done: bool | None = False
-    if drills is None:
-        done, text = None, "The reports of the drills could not be read from the stores."
-    elif drills.failed is not None:
-        text = f"The drill of {day_of(drills.failed.began)} failed."
-    elif drills.passed is not None:
-        done, text = True, f"A test recovery passed on {day_of(drills.passed.began)}."
-    else:
-        text = "No recovery has been tested yet. The schedule runs the first drill at night."
-    command = "" if done else f"threefold drill run {option}"
-    return SetupItem("drill", "A drill has passed", done, text, command, "docs/tutorial/rehearse.md")
+    return SetupItem(
+        key="attack",
+        title="The copies survive an attacker",
+        done=survival.survives,
+        text=text,
+        command=command,
+        page=ATTACK_PAGE,
+    )

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.rules.protection import GRAVEST, Assessment, Protection
 from threefold.health.status.collector import read_protection
 from threefold.health.status.system_status import ProtectionStatus, Sites
@@ -15,21 +16,22 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.components import open_unchecked
-from threefold.protect.sites.switch_steps import Switches
 from threefold.settings.sections.system_files import load_system
 from threefold.storage.stores.clients import shared_clients
 
 _AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
 
-async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list[ProtectionStatus]:
+async def read_systems(
+    files: Mapping[str, Path], opener: Opener | None, features: HealthFeatures
+) -> list[ProtectionStatus]:
     """The protection of each system, the worst first. After any error, that of the system is unknown."""
     places = asyncio.Semaphore(_AT_ONCE)
 
     async def read(name: str, file: Path) -> ProtectionStatus:
         try:
             async with places, open_unchecked(load_system(name, file), opener) as parts:
-                return await read_protection(parts)
+                return await read_protection(parts, features)
         except ThreefoldError as error:
             return unknown_status(name, error)
         except Exception as error:  # noqa: BLE001 - one system must not hide the others
@@ -43,4 +45,6 @@ async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list
 def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
     """The status of a system that cannot be measured."""
     unknown = Assessment(Protection.UNKNOWN, False, (Finding("status", Severity.UNKNOWN, error.message, error.hint),))
-    return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, error.message))
+    return ProtectionStatus(
+        system=name, site="", at=SystemClock().now(), assessment=unknown, sites=Sites(trouble=error.message)
+    )

@@ -5,56 +5,59 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 
-from threefold.health.monitor.site_faults import of_standbys
-from threefold.health.status.outside_watch import sentinel_hosts
+from threefold.health.facts.fact_table import SENTINEL_HOSTS, SITE_AGENTS, SWITCHES, access_of
 from threefold.health.status.status_memory import StatusMemory
 from threefold.health.status.system_status import Sites
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding
-from threefold.protect.components import Components, journal_of, warm_site
+from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.sites.agent_beacon import SiteAgentStatus, read_agent
 from threefold.protect.sites.switch_steps import Active, Switches
 from threefold.settings.sections.sections import Settings, Site
 
 
 async def read_sites(parts: Components, memory: StatusMemory) -> Sites:
-    hosts = memory.recent.get("sentinels", partial(sentinel_hosts, parts), lambda found: found is not None)
+    """Read the journal, the agents' beacons and the sentinels' registrations."""
+    hosts = memory.facts.get(SENTINEL_HOSTS, parts)
     sites, sentinels = await asyncio.gather(_read_switches_and_agents(parts, memory), hosts)
     return replace(sites, sentinels=sentinels)
 
 
 async def _read_switches_and_agents(parts: Components, memory: StatusMemory) -> Sites:
-    trouble, active, switches, recent = "", None, Switches(), memory.recent
     sites: tuple[Site, ...] = ()
+    switches = Switches()
+    active = None
+    trouble = ""
     try:
         sites = parts.settings.sites()
-        switches = await recent.get("switches", journal_of(parts).read, _is_concluded)
+        switches = await memory.facts.get(SWITCHES, parts)
         active = switches.active(sites[0].name)
     except ThreefoldError as error:
         trouble = error.message
+
     names = [site.name for site in sites]
-    names += [active.site] if active is not None and active.site not in names else []
-    agents = await recent.get("agents", partial(_read_agents, parts, names), keep=lambda found: not found)
+    if active is not None and active.site not in names:
+        names.append(active.site)
+    agents = await memory.facts.get(SITE_AGENTS, access_of(parts), names)
     if memory.probe is not None:
-        memory.probe.switches, memory.probe.sites = len(switches.all), () if agents else names
+        memory.probe.switches = len(switches.all)
+        memory.probe.sites = () if agents else names  # each status reads all agents if there is one
+
     now = parts.clock.now()
-    ages = {name: (now - datetime.fromisoformat(agent.at)).total_seconds() for name, agent in agents.items()}
-    newest = switches.newest
-    since = (now - datetime.fromisoformat(newest.order.at)).total_seconds() if newest is not None else None
-    return Sites(active, switches, agents, ages, trouble, _find_former_primary(sites, active), since)
+    return Sites(
+        active=active,
+        switches=switches,
+        agents=agents,
+        ages={name: _age_s(agent.at, now) for name, agent in agents.items()},
+        trouble=trouble,
+        former=_find_former_primary(sites, active),
+        since_order_s=_age_s(switches.newest.order.at, now) if switches.newest else None,
+    )
 
 
-def _is_concluded(switches: Switches) -> bool:
-    return not switches.newest or switches.newest.concluded
-
-
-async def _read_agents(parts: Components, names: list[str]) -> dict[str, SiteAgentStatus]:
-    found = await asyncio.gather(*(read_agent(parts.stores, name, parts.keyring) for name in names))
-    return {name: agent for name, agent in zip(names, found, strict=True) if agent is not None}
+def _age_s(at: str, now: datetime) -> float:
+    return (now - datetime.fromisoformat(at)).total_seconds()
 
 
 def _find_former_primary(sites: tuple[Site, ...], active: Active | None) -> tuple[str, str] | None:
@@ -84,10 +87,3 @@ def active_dsn(settings: Settings, sites: Sites, leader: LeaderStatus | None) ->
         return dsn
     site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
     return next((each.dsn for each in settings.sites() if each.name == site), None) if site else None
-
-
-def standby_findings(settings: Settings, sites: Sites, now: datetime) -> list[Finding]:
-    """Judge the standbys, if the active site is known."""
-    if sites.active is None:
-        return []
-    return list(of_standbys(sites.agents, now, active=sites.active.site, warm=warm_site(settings)))

@@ -6,10 +6,13 @@ import asyncio
 from contextlib import suppress
 from dataclasses import replace
 
+from threefold.health.facts.fact_table import access_of
+from threefold.health.health_feature import LossCounting
 from threefold.health.rules.protection import Protection
-from threefold.health.status.standing_form import StandingSeen, only_here_reason, original_reason
-from threefold.health.status.system_status import ProtectionStatus
+from threefold.health.status.system_status import ProtectionStatus, StandingSeen
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.parsing.time_text import iso
 from threefold.protect.components import Components, primary_of
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.leader.primary_watch import PrimaryAnswer
@@ -20,7 +23,7 @@ from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.primary_judgement import judge_primary
 from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.reports.lost_commits import LossCount
+from threefold.protect.reports.lost_commits import LossCount, amount, period, places
 from threefold.settings.sections.sections import Settings
 
 _COUNT_TIMEOUT_S = 20.0
@@ -75,16 +78,16 @@ def with_open_fork(seen: StandingSeen, fork: OpenFork | ThreefoldError | None, s
         return seen
     if seen.standing == Standing(ProductionRole.COPY):
         is_own = fork.copy == guard_files(settings).copy_id()
-        return replace(seen, reasons=(*seen.reasons, original_reason(fork))) if is_own else seen
+        return replace(seen, reasons=(*seen.reasons, _original_reason(fork))) if is_own else seen
     return replace(seen, open_fork=fork, fork_hint=open_fork_hint(settings))
 
 
-async def with_only_here(seen: StandingSeen, parts: Components, dsn: str) -> StandingSeen:
+async def with_only_here(seen: StandingSeen, parts: Components, dsn: str, losses: LossCounting) -> StandingSeen:
     """Add to the standing of a replaced primary which commits exist only there."""
     if seen.standing is None or seen.standing.role is not ProductionRole.REPLACED:
         return seen
-    count = await _count(primary_of(parts.settings, dsn), seen, parts)
-    return replace(seen, only_here=count, reasons=(*seen.reasons, only_here_reason(count, seen.obstacle)))
+    count = await _count(primary_of(parts.settings, dsn), seen, parts, losses)
+    return replace(seen, only_here=count, reasons=(*seen.reasons, _only_here_reason(count, seen.obstacle)))
 
 
 def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionStatus:
@@ -97,14 +100,37 @@ def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionSta
     return replace(status, standing=seen, assessment=alone, database=alone, files=())
 
 
-async def _count(primary: PrimaryAddress, seen: StandingSeen, parts: Components) -> LossCount | None:
+async def _count(
+    primary: PrimaryAddress, seen: StandingSeen, parts: Components, losses: LossCounting
+) -> LossCount | None:
     """Count the commits that only this replaced primary has, or return None if that fails."""
-    from threefold.features.undo.losses import count  # noqa: PLC0415 - only on a replaced site
-
     if by := seen.standing and seen.standing.by:
+        access = access_of(parts) if seen.obstacle is None else None
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_COUNT_TIMEOUT_S):
-                if seen.obstacle is not None:
-                    return await count.count_after_succession(primary, by, parts.clock)
-                return await count.count_unstored(primary, by, parts.stores, parts.keyring, parts.clock)
+                return await losses.on_primary(primary, by, access, parts.clock)
     return None
+
+
+def _only_here_reason(count: LossCount | None, obstacle: ThreefoldError | None = None) -> Finding:
+    """Say which commits exist only on a replaced primary. ``count`` is None if they cannot be counted."""
+    hint = "copy what you need to production: rows, for example with pg_dump, and the files of that time"
+    if count is None or not (count.transactions or count.exact):
+        why = f"without the stores ({obstacle.message})" if obstacle else "from its WAL"
+        return Finding(
+            "only-here", Severity.CRITICAL, f"commits may exist only here: they cannot be counted {why}", hint
+        )
+    if not count.transactions:
+        return Finding("only-here", Severity.CRITICAL, "the stores have every commit of this primary")
+    subject = f"{amount(count)} {'transaction exists' if count.transactions == 1 else 'transactions exist'}"
+    text = f"{subject} only here: written {period(count)}, in {places(count)}; this includes any that never returned"
+    return Finding("only-here", Severity.CRITICAL, text, hint)
+
+
+def _original_reason(fork: OpenFork) -> Finding:
+    """Tell the administrator of a copy with an open fork that this may be the real production."""
+    text = (
+        f"this may be the original: both servers were started from the same disk of {iso(fork.parted_at)}, and the "
+        "other one was first. What is saved here since then exists only here"
+    )
+    return Finding("open-fork", Severity.CRITICAL, text, "if people work here, make it production")

@@ -6,28 +6,24 @@ The status looks itself for the files that the settings leave out, with less tim
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
-from functools import partial
 from typing import Final
 
 from threefold.health.checks.coverage import OF_APPLICATIONS, OF_PROVIDERS, OF_SETS, survey
+from threefold.health.facts.fact_cache import Fact, FactCache
 from threefold.health.monitor.check_runner import attempt
-from threefold.health.status.recent import RecentAnswers
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding
 from threefold.protect.applications.known_applications import Application
 from threefold.protect.applications.left_out import LEFT_OUT, NOT_RECOGNISED, Coverage, LeftOut
-from threefold.protect.components import Components
 from threefold.protect.reports.check_results import Check, InStatus, is_within, reported, updated
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.storage.files.set_stores import stored_sets
 from threefold.upkeep.prune.store_clocks import MAX_DIFFERENCE_S
 
 _WITH_OWN_REQUESTS: Final = ("store-room", "integrity")  # the others use what the status reads anyway
-
 _RECOGNITION_S: Final = 2.0
 _ROWS_S: Final = 2.0
 _MORE_TIME: Final = "`threefold check` has more time"
@@ -48,7 +44,7 @@ def with_own_clock(checks: Sequence[Check], leader: LeaderStatus | None, now: da
 
 
 async def read_findings(
-    checks: Sequence[Check], leader: LeaderStatus | None, recent: RecentAnswers, timeout_s: float
+    checks: Sequence[Check], leader: LeaderStatus | None, facts: FactCache, timeout_s: float
 ) -> tuple[Finding, ...]:
     """Return the faults and notes of all checks. The leader's result stands for each that has no answer in time."""
     of_leader = leader.checks if leader else {}
@@ -59,15 +55,12 @@ async def read_findings(
         before = of_leader.get(check.name, ())
         if check.in_status is InStatus.NEVER or (check.in_status is InStatus.TO_CONFIRM and not before):
             return before
-        found = await recent.get(
-            f"check {check.name}", partial(attempt, check, timeout_s), keep=lambda each: not isinstance(each, str)
-        )
+        found = await facts.get(_CHECK.about(check.name), check, timeout_s)
         if isinstance(found, str):
             return before
-        # This machine's answer says nothing about the leader's.
-        return updated(
-            check, before, [*before, *(each for each in found if each.is_fault)] if check.of_leader else found
-        )
+        if check.of_leader:  # this machine's answer says nothing about the leader's
+            found = [*before, *(each for each in found if each.is_fault)]
+        return updated(check, before, found)
 
     own = zip((each.name for each in checks), await asyncio.gather(*map(result, checks)), strict=True)
     return reported({**of_leader, **dict(own)})
@@ -92,22 +85,9 @@ def without_measured(
     return [each for each in findings if each.kind != LEFT_OUT or (is_within(each.id, unknown) and each.id not in own)]
 
 
-async def read_stored_sets(parts: Components, recent: RecentAnswers) -> tuple[str, ...] | None:
-    """Read the names of the sets in the stores; None if they are unknown. The caller limits the time."""
-    try:
-        return tuple(await recent.get("sets", partial(stored_sets, parts.stores)))
-    except ThreefoldError:
-        return None
-
-
-async def read_applications(
-    coverage: Coverage, dsn: Callable[[], str], recent: RecentAnswers, clock: Clock
-) -> ApplicationsSeen:
+async def read_applications(coverage: Coverage, dsn: str, facts: FactCache, clock: Clock) -> ApplicationsSeen:
     """Look for known applications and for their files that no set protects, within a few seconds."""
-    try:
-        return await recent.get("applications", partial(_look, coverage, dsn(), clock))
-    except ThreefoldError as error:
-        return ApplicationsSeen(notes=(f"{NOT_RECOGNISED}: {error.message}; see `threefold check`",))
+    return await facts.get(_APPLICATIONS, coverage, dsn, clock)
 
 
 async def _look(coverage: Coverage, dsn: str, clock: Clock) -> ApplicationsSeen:
@@ -119,3 +99,11 @@ async def _look(coverage: Coverage, dsn: str, clock: Clock) -> ApplicationsSeen:
     return ApplicationsSeen(
         found.applications, found.gaps, tuple(notes), tuple(each.id for each in found.unknown(coverage))
     )
+
+
+def _not_recognised(error: ThreefoldError) -> ApplicationsSeen:
+    return ApplicationsSeen(notes=(f"{NOT_RECOGNISED}: {error.message}; see `threefold check`",))
+
+
+_APPLICATIONS: Final = Fact(name="applications", read=_look, after_error=_not_recognised)
+_CHECK: Final = Fact(name="check", read=attempt, is_known=lambda found: not isinstance(found, str))

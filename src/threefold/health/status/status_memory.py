@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from threefold.health.status.recent import RecentAnswers
+from threefold.health.facts.fact_cache import FactCache
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
@@ -33,7 +33,10 @@ _MAX_IDLE_S: Final = 4.0  # PostgreSQL waits 5 s for the sessions of a database 
 
 @dataclass(slots=True)
 class ChangeProbe:
-    """The readers of the kept answers fill in what must stay true.
+    """Notices with a few reads of one store that a kept answer is outdated.
+
+    The stores take turns. What is written reaches at least two of them, so the first or the second probe after it sees
+    it. The readers of the kept answers fill in what must stay true.
 
     ``switches``: their number in the journal. ``sites``: those without an agent. ``manifests``: one key for each store.
     """
@@ -126,15 +129,18 @@ class KeptLinks:
 
     async def ask(self, primary: PrimaryAddress, clock: Clock, within: float) -> PrimaryAnswer:
         """Query the primary's state like `PrimaryLink.ask`, over a connection that is kept for the next query."""
-        until, (link, timer) = clock.monotonic() + within, self._idle.pop(primary.dsn, (None, None))
+        until = clock.monotonic() + within
         answer = None
-        if link is not None and timer is not None:
+        if kept := self._idle.pop(primary.dsn, None):
+            link, timer = kept
             timer.cancel()
             with suppress(ThreefoldError):  # the server may have restarted, and accept a new connection
                 answer = await link.ask(within / 2)
-        link = link or PrimaryLink(primary, clock, "threefold status")
+        else:
+            link = PrimaryLink(primary, clock, "threefold status")
         answer = answer or await link.ask(until - clock.monotonic())
-        if primary.dsn in self._idle:
+
+        if primary.dsn in self._idle:  # another query has left its connection meanwhile
             link.close()
         else:
             self._idle[primary.dsn] = link, asyncio.get_running_loop().call_later(_MAX_IDLE_S, self.close)
@@ -147,16 +153,16 @@ class KeptLinks:
             link.close()
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, kw_only=True)
 class StatusMemory:
     """What repeated measurements of a system's status keep from one to the next.
 
     ``dsn`` is that of the active site at the last measurement. ``primaries`` gives for each DSN the address, and
-    whether it has several hosts: parsing is a quarter of a measurement's work. ``probe`` is None if ``recent`` keeps
+    whether it has several hosts: parsing is a quarter of a measurement's work. ``probe`` is None if ``facts`` keeps
     nothing. ``is_permanent`` says that the measurements go on while nobody looks.
     """
 
-    recent: RecentAnswers
+    facts: FactCache
     silent: SilentStores | None = None
     links: KeptLinks | None = None
     probe: ChangeProbe | None = None

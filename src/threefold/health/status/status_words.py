@@ -6,20 +6,18 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from enum import StrEnum
 from typing import Final
 
-from threefold.features.drill.reports.drill_schedule import day_of
-from threefold.features.drill.reports.report_words import reservation
 from threefold.health.rules.causes import ERASED
 from threefold.health.rules.files_condition import Cause, SetCondition, describe_left
 from threefold.health.rules.protection import Assessment, Protection, StoreSeen
-from threefold.health.status.drills import DrillStatus
+from threefold.health.status.status_lines import StatusLine, Tone
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
-from threefold.health.status.watcher import Watcher
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import duration, moment, plural, size, together
+from threefold.kernel.parsing.time_text import iso
+from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
 from threefold.protect.reports.lost_data import DATABASE
 from threefold.recover.before.recovery_points import RecoveryPoints
@@ -29,15 +27,6 @@ LEFT_OUT_RPO: Final = "files that no set protects would be lost"
 UNKNOWN_RPO: Final = "unknown: see above"
 
 _SIGNS_OF_FAILURE: Final = frozenset({"drill-failed", "scrub-failed", "verify-failed"})  # ids; not one store's bad copy
-
-
-class Tone(StrEnum):
-    """How a text is coloured. The values are also CSS classes."""
-
-    GOOD = "good"
-    WARNING = "warning"
-    BAD = "bad"
-    UNKNOWN = "unknown"
 
 
 TONES: Final = {
@@ -63,19 +52,6 @@ class Headline:
     hint: str = ""
     alarm: str = ""
     way_out: str = ""
-
-
-@dataclass(frozen=True, slots=True)
-class StatusLine:
-    """A sentence. ``lead`` is the part before it that is shown in the colour of ``tone``."""
-
-    tone: Tone
-    text: str = ""
-    lead: str = ""
-    hint: str = ""
-
-    def __str__(self) -> str:
-        return f"{self.lead} {self.text}".strip()
 
 
 def headline(status: ProtectionStatus) -> Headline:
@@ -176,7 +152,7 @@ def database_rpo_text(status: ProtectionStatus) -> str:
         return UNKNOWN_RPO
     assessment, source = status.database or status.assessment, status.source
     is_degraded, is_async = assessment.protection is Protection.DEGRADED, leader.durability == "async"
-    if is_degraded and source is not None and source.rpo_s is not None and not source.facts.synchronous:
+    if is_degraded and source is not None and source.rpo_s is not None and not source.is_synchronous:
         return f"{duration(source.rpo_s + (leader.rpo_seconds if is_async else 0.0))}: the lag behind the source"
     if assessment.protected:
         return "0"
@@ -242,37 +218,6 @@ def pin_lines(points: RecoveryPoints | ThreefoldError) -> list[StatusLine]:
     ]
 
 
-def drill_lines(drills: DrillStatus) -> list[StatusLine]:
-    """Describe the last passed drill. A failed or overdue one is a finding instead."""
-    if drills.faults:
-        return []
-    if (passed := drills.history.passed) is None:
-        return [StatusLine(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
-    return [
-        StatusLine(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")
-    ]
-
-
-def watcher_lines(watcher: Watcher) -> list[StatusLine]:
-    """Whether mass changes are watched and their alerts delivered."""
-    if watcher.state == "never started":
-        return [StatusLine(Tone.UNKNOWN, "Mass changes of records are not watched: threefold records watch")]
-    lines = []
-    if trouble := watcher.beacon.webhook_trouble:
-        pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
-        lines.append(StatusLine(Tone.WARNING, trouble, f"A receiver has not accepted {pending}:"))
-    if watcher.state == "watching":
-        quiet = "" if watcher.alerts else ": no alert in the last 24 hours"
-        return [*lines, StatusLine(Tone.GOOD, f"Mass changes are watched{quiet}.")]
-    if watcher.state == "stopped":
-        hint = "start `threefold records watch`"
-        return [
-            *lines,
-            StatusLine(Tone.WARNING, f"{watcher.reason}.", "Mass changes of records are not watched:", hint),
-        ]
-    return [*lines, StatusLine(Tone.UNKNOWN, watcher.reason, "New mass changes are unknown:")]
-
-
 def loss_sentence(whole: SystemStatus, doubts: Sequence[str] = ()) -> str:
     """Name the loss, or say that it is unknown. ``doubts`` are the stores' own reasons why commits may be missing."""
     status, points = whole.protection, whole.points
@@ -330,3 +275,11 @@ def _of_files(status: ProtectionStatus) -> Iterator[str]:
             yield f"the files of the last {duration(each.rpo_s)} in {each.wanted.name}"
     if status.applications or status.leaves_out_files:
         yield "all files that are not protected"
+
+
+def open_fork_text(fork: OpenFork) -> str:
+    """Tell production's administrator of a copy that may be the real production."""
+    return (
+        f"An unprotected server on host {fork.host} was started from the same disk as this one, at "
+        f"{iso(fork.parted_at)} or later. A recovery would ask which of them is production."
+    )

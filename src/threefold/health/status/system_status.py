@@ -3,45 +3,76 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import KW_ONLY, dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol, TypeVar
 
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line, whole_backlog
+from threefold.health.rules.judgement import Copy
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, StoreSeen
-from threefold.health.status.drills import DrillStatus
-from threefold.health.status.standing_form import StandingSeen
-from threefold.health.status.watcher import Watcher
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding
 from threefold.postgres.host_choice import HostState
 from threefold.protect.applications.known_applications import Application
 from threefold.protect.applications.left_out import LeftOut
 from threefold.protect.primary.cluster_manager import Manager
+from threefold.protect.production.open_fork import OpenFork
+from threefold.protect.production.standing import Standing
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.line_report import Backlog
-from threefold.protect.reports.lost_commits import Loss, LossState
+from threefold.protect.reports.lost_commits import Loss, LossCount, LossState
 from threefold.protect.reports.survival import Survival
 from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus
 from threefold.protect.sites.switch_steps import Active, Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.estimate.current_estimate import NO_FILES, RecoveryOutlook, ReportedFiles
+from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates
 
-if TYPE_CHECKING:  # loaded only with [source]
-    from threefold.features.managed_database.assessment import CopyCondition
+T = TypeVar("T")
+
+
+class CopySeen(Copy, Protocol):
+    """What the core needs to know of a managed database's copy."""
+
+    @property
+    def rpo_s(self) -> float | None:
+        """Return how many seconds of changes the loss of the source would lose, or None if that is unknown."""
+
+    @property
+    def is_synchronous(self) -> bool:
+        """Return whether the source's commits wait for the copy."""
 
 
 @dataclass(frozen=True, slots=True)
+class StandingSeen:
+    """The primary's ``standing``, or None if it is unknown.
+
+    A copy and a replaced primary have ``reasons``. ``only_here`` counts the commits that only a replaced one has.
+    Production can have an ``open_fork``, which ``fork_hint`` says how to decide; ``knows_fork`` means that the stores
+    have answered that question. ``obstacle`` says why the machine of a replaced primary cannot use the stores.
+    """
+
+    standing: Standing | None = None
+    reasons: tuple[Finding, ...] = ()
+    _: KW_ONLY
+    only_here: LossCount | None = None
+    open_fork: OpenFork | None = None
+    fork_hint: str = ""
+    knows_fork: bool = False
+    obstacle: ThreefoldError | None = None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Sites:
     """The state of all sites. ``active`` is None if the journal is unreadable; ``trouble`` is the reason."""
 
-    active: Active | None
-    switches: Switches
-    agents: Mapping[str, SiteAgentStatus]
-    ages: Mapping[str, float]  # seconds since each agent's beacon, by the clocks of two machines
-    trouble: str
+    active: Active | None = None
+    switches: Switches = field(default_factory=Switches)
+    agents: Mapping[str, SiteAgentStatus] = field(default_factory=dict)
+    ages: Mapping[str, float] = field(default_factory=dict)  # of each agent's beacon, by the clocks of two machines
+    trouble: str = ""
     former: tuple[str, str] | None = None  # site and data directory of a former primary on this machine
     since_order_s: float | None = None
     sentinels: tuple[str, ...] | None = None  # the hosts of those that can send alerts; None: unknown
@@ -53,7 +84,7 @@ class Sites:
         return self.agents[min(reporting, key=lambda name: self.ages[name])].deficiency if reporting else None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class ProtectionStatus:
     """What is measured within about two seconds. None: unknown, or absent. ``site``: that of [system].
 
@@ -72,8 +103,9 @@ class ProtectionStatus:
     stores: tuple[StoreSeen, ...] = ()
     leader: LeaderStatus | None = None
     leader_seen: LeaderSeen | None = None
-    source: CopyCondition | None = None
-    drills: DrillStatus | None = None
+    source: CopySeen | None = None
+    rates: Rates = DEFAULT_RATES  # for the estimate of a recovery
+    details: tuple[object, ...] = ()  # of the optional features
     damage: KnownDamage | None = None
     files: tuple[SetCondition, ...] = ()
     database: Assessment | None = None
@@ -93,6 +125,10 @@ class ProtectionStatus:
     acceptable: tuple[Finding, ...] = ()  # see `Health`
     survival: Survival | None = None  # against an attacker at the site; None before the first probe
 
+    def detail(self, kind: type[T]) -> T | None:
+        """Return what a feature has added of this type, or None if that is unknown."""
+        return next((each for each in self.details if isinstance(each, kind)), None)
+
     @property
     def backlog(self) -> Backlog | None:
         """What has to cross a full line until the log and the files have caught up."""
@@ -107,21 +143,19 @@ class ProtectionStatus:
     def has_open_loss(self) -> bool:
         return any(each.state is LossState.OPEN for each in self.losses or ())
 
-    @property
-    def drill_faults(self) -> tuple[Finding, ...]:
-        """Return that a drill has failed or is overdue, unless the settings accept it."""
-        accepted = {each.id for each in self.accepted}
-        return tuple(each for each in self.drills.faults if each.id not in accepted) if self.drills else ()
-
 
 @dataclass(frozen=True, slots=True)
 class SystemStatus:
-    """The full status of one system: its protection, its recovery points and its watcher.
+    """The full status of one system: its protection, and what takes longer to read.
 
     ``points`` is the recovery points, or the reason why they are unknown. ``outlook`` is None if there is none.
     """
 
     protection: ProtectionStatus
     points: RecoveryPoints | ThreefoldError
-    watcher: Watcher
+    details: tuple[object, ...]  # the answers to the features' late facts
     outlook: RecoveryOutlook | None = None
+
+    def detail(self, kind: type[T]) -> T:
+        """Return the answer to the late fact that has this type."""
+        return next(each for each in self.details if isinstance(each, kind))

@@ -13,7 +13,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.health.status.recent import RecentAnswers
+from threefold.health.facts.fact_cache import FactCache
 from threefold.health.status.status_memory import ChangeProbe, KeptLinks, SilentStores, StatusMemory, prompt_answers
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
@@ -110,7 +110,7 @@ class OpenSystem:
         """Make the next use read the secrets, the keys and all answers again."""
         self._valid_until = -inf
         if self._open is not None:
-            self._open.memory.recent.clear()
+            self._open.memory.facts.clear()
 
     async def close(self) -> None:
         opened, self._open, self._parts = self._open, None, None
@@ -124,7 +124,7 @@ class OpenSystem:
         opened = await self._stores_of(settings)
         stores, health, keyring = opened.stores, opened.health, await self._keyring(settings, opened)
         if self._parts is not None and self._parts.keyring.ids != keyring.ids:
-            opened.memory.recent.clear()
+            opened.memory.facts.clear()
         opened.memory.primaries.clear()  # the password may have changed
         recorder = TrafficRecorder("", stores, health, keyring, clock)
         self._parts = Components(settings, clock, stores, health, keyring, recorder, all_stores=stores)
@@ -142,7 +142,9 @@ class OpenSystem:
             silent = SilentStores(
                 {each.name: f"{each.endpoint} {each.url}" for each in settings.store}, shared.late_reads
             )
-            memory = StatusMemory(RecentAnswers(shared.clock, shared.max_age_s), silent, links, ChangeProbe())
+            memory = StatusMemory(
+                facts=FactCache(shared.clock, shared.max_age_s), silent=silent, links=links, probe=ChangeProbe()
+            )
             self._open = _Stores((settings, configs), stores, health, memory, closing)
         return self._open
 

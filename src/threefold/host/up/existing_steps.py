@@ -21,7 +21,7 @@ from urllib.parse import urlsplit
 from threefold.health.checks import site_stores
 from threefold.health.checks.subjects import OF_A_STORE, OF_A_SWITCH
 from threefold.health.requirements.cluster_rules import SLOT
-from threefold.health.status.setup_list import SetupItem
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import SystemStatus
 from threefold.host.init import primary_steps
 from threefold.host.init.administrator import Administrator
@@ -415,7 +415,7 @@ class ExistingPrimarySteps:
         status: SystemStatus | ThreefoldError
         try:
             commits_wait = bool((await self.primary.commits()).awaited)
-            status = await measure(self._home, settle=commits_wait and not last.is_open)
+            status = await measure(self._home, self._dialogue.features, settle=commits_wait and not last.is_open)
         except ThreefoldError as error:
             commits_wait = False
             status = error

@@ -15,8 +15,9 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, Protocol
 
+from threefold.health.health_feature import HealthFeatures
 from threefold.health.status.collector import read_status
-from threefold.health.status.setup_list import SetupItem
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import SystemStatus
 from threefold.host.process_table import PROCESSES, ProcessRole, roles_under_up
 from threefold.host.systemd.unit_folder import has_guard_service
@@ -62,6 +63,10 @@ class UpDialogue(Protocol):
     @property
     def reports(self) -> RestartCallbacks:
         """Where notes and warnings go."""
+
+    @property
+    def features(self) -> HealthFeatures:
+        """The optional features, for the status."""
 
     async def confirms_take_over(self, situation: str) -> bool:
         """Describe the situation, and ask whether the database is to become production. False if no person answers."""
@@ -231,14 +236,14 @@ async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCall
     return here
 
 
-async def measure(home: Home, *, settle: bool) -> SystemStatus:
+async def measure(home: Home, features: HealthFeatures, *, settle: bool) -> SystemStatus:
     """Measure the state. With ``settle``, repeat that while it may only show that the servers have just started."""
     clock = SystemClock()
     deadline = clock.monotonic() + _SETTLE_S
     protected = 0
     while True:
         async with open_unchecked(home.settings) as parts:
-            status = await read_status(parts, used_s=0)
+            status = await read_status(parts, features, used_s=0)
         assessment, of_database = status.protection.assessment, status.protection.database
         if of_database and of_database.protected and all(each.is_settled for each in status.protection.files):
             protected += 1  # also if degraded, as by a store that is a moment late, or by a gap in the files

@@ -19,7 +19,8 @@ from typing import Any, Final, Protocol
 
 import psycopg
 
-from threefold.health.status.setup_list import SetupItem, setup_list
+from threefold.health.status.setup_list import setup_list
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import SystemStatus
 from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.process_table import ProcessRole
@@ -133,8 +134,8 @@ class OwnPrimarySteps:
         status = setup = None
         if self._prepare_demo is None:
             with suppress(ThreefoldError):
-                status = await measure(home, settle=True)
-            setup = setup_list(home.settings, status.protection if status else None)
+                status = await measure(home, self._dialogue.features, settle=True)
+            setup = setup_list(home.settings, status.protection if status else None, self._dialogue.features)
         sheet = await renew_sheet(home, stack.primary.conninfo(), self._reports)
         state = OwnPrimaryState(status=status, setup=setup, sheet=sheet, people=self._people)
         await self._dialogue.report_own(stack, state)

@@ -7,7 +7,7 @@ beacon, so that every observer shows the same findings without a request of its 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any, Final
 
@@ -29,6 +29,21 @@ class InStatus(Enum):
 
 
 @dataclass(frozen=True, slots=True)
+class FindingKind:
+    """What the findings of one kind mean, in Markdown, for docs/reference/checks.md.
+
+    ``subject`` stands for the rest of their ids, such as "STORE" for "store-room/S1". ``severities`` are those that
+    the running system shows, and a test compares them with the checks. ``remedy`` is given if it is the same for all
+    findings of the kind.
+    """
+
+    meaning: str
+    subject: str = ""
+    severities: tuple[Severity, ...] = (Severity.WARNING,)
+    remedy: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Check:
     """One question about a system, and how often the running system asks it.
 
@@ -36,14 +51,14 @@ class Check:
     store or database, it returns a finding of the severity UNKNOWN with that id. Its cause is "" if another check
     reports why.
 
-    ``kinds`` has the beginnings of the ids that change the state and raise alerts. Any other finding is advice, which
-    only `threefold check` shows.
+    ``kinds`` describes the findings that change the state and raise alerts, by the beginnings of their ids. Any other
+    finding is advice, which only `threefold check` shows.
     """
 
     name: str
     question: str  # completes "it is unknown whether"
     run: Callable[[], Awaitable[Sequence[Finding]]]
-    kinds: tuple[str, ...] = ()
+    kinds: Mapping[str, FindingKind] = field(default_factory=dict)
     every_s: float | None = None  # None: only `threefold check` runs it
     idle_every_s: float = 0.0  # a longer interval for an idle leader, if the check sends requests to the stores
     first_after_s: float = 0.0

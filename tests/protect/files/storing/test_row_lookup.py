@@ -10,7 +10,7 @@ import pytest
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.storage.files import keeping, memory_set, write_files
 from threefold.health.checks.coverage import survey
-from threefold.health.status.recent import RecentAnswers
+from threefold.health.facts.fact_cache import FactCache
 from threefold.health.status.status_checks import read_applications
 from threefold.host.init.administrator import Administrator
 from threefold.host.init.existing_primary import ExistingPrimary
@@ -200,7 +200,7 @@ async def test_the_role_gets_the_columns_of_the_queries_and_can_still_be_dropped
         clock = SystemClock()
 
         def seen(coverage):
-            return read_applications(coverage, lambda: primary.dsn, RecentAnswers(clock), clock)
+            return read_applications(coverage, primary.dsn, FactCache(clock), clock)
 
         for name, tables in APPLICATIONS.items():
             others = "".join(f"; CREATE TABLE IF NOT EXISTS {each} ()" for each in presets()[name].tables)

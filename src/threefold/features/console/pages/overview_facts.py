@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
+from threefold.features.drill.drill_health import DrillStatus, drill_lines
 from threefold.health.facts.fact_table import Snapshots
 from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import basis, long_log, outlook_by_leader
-from threefold.health.status.status_words import Tone
+from threefold.health.status.status_lines import Tone
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import duration
@@ -70,14 +71,14 @@ def recovery_time(
 
 
 def last_drill(status: ProtectionStatus) -> Fact:
-    if (drills := status.drills) is None:
+    if (drills := status.detail(DrillStatus)) is None:
         return UNKNOWN
     passed = drills.history.passed
     if drills.faults:
         return Fact("failed" if drills.history.failed else "overdue", Tone.WARNING, drills.faults[0].text)
     if passed is None:
         return Fact("none", Tone.UNKNOWN, "no drill has passed yet")
-    return Fact(_ago(passed.began, status.at), Tone.GOOD, str(status_words.drill_lines(drills)[0]))
+    return Fact(_ago(passed.began, status.at), Tone.GOOD, str(drill_lines(drills)[0]))
 
 
 def _ago(at: datetime, now: datetime) -> str:

@@ -9,9 +9,10 @@ from typing import Final
 from threefold.features.console.console_words import store_words
 from threefold.features.console.next_action import receives_changes
 from threefold.features.failover import failover_health
+from threefold.features.managed_database.source_health import copy_in, copy_state
 from threefold.health.rules.protection import GRAVEST, Protection, state_of
-from threefold.health.status.copy_form import copy_state
-from threefold.health.status.status_words import TONES, Tone, store_state
+from threefold.health.status.status_lines import Tone
+from threefold.health.status.status_words import TONES, store_state
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import duration, plural, size
 from threefold.protect.primary.commit_wait import Effect, effect_of
@@ -108,7 +109,7 @@ def _database_lane(status: ProtectionStatus, stores: tuple[Node, ...]) -> FlowLa
         to_stores = tuple(_into(each, sends=leader.inflow is FlowState.FLOWS) for each in stores)
     else:
         to_stores = (FlowState.IDLE,) * len(stores)
-    if (source := status.source) is None or source.promoted:
+    if (source := copy_in(status)) is None or source.promoted:
         return FlowLane((_primary(status, "Database", FlowState.IDLE), leader), to_stores)
     tone = TONES[state_of(source.faults)] if source.faults else Tone.GOOD
     flow = {Tone.BAD: FlowState.STOPS, Tone.UNKNOWN: FlowState.IDLE}.get(tone, FlowState.FLOWS)

@@ -19,11 +19,13 @@ from threefold.features.console.pages import overview_facts as facts
 from threefold.features.console.pages.overview_flow import milliseconds, picture_of
 from threefold.features.console.shown_systems import ShownSystem
 from threefold.features.failover import failover_health
+from threefold.features.registered import FEATURES
+from threefold.features.undo.undo_health import Watcher, watcher_lines, watcher_of
 from threefold.health.facts.fact_table import Snapshots
 from threefold.health.status import status_words
-from threefold.health.status.setup_list import SetupItem, setup_list
+from threefold.health.status.setup_list import setup_list
+from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.health.status.watcher import Watcher, watcher_of
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import duration
 from threefold.protect.reports.wait_history import STEP_S, History
@@ -111,7 +113,7 @@ async def _context(system: ShownSystem, wait_s: float | None) -> dict[str, Any]:
     given = FromSettings()
     with suppress(ThreefoldError):  # the status reports it
         settings = system.settings
-        setup = tuple(setup_list(settings, status, system.config.absolute()))
+        setup = tuple(setup_list(settings, status, FEATURES, system.config.absolute()))
         sites = tuple(each.name for each in settings.sites())
         given = FromSettings(sites, not settings.needs_unlimited_wait, setup, settings.snapshot.max_replay_s)
     return context_of(status, given, system.snapshots.value, system.watcher.value)
@@ -149,7 +151,7 @@ def context_of(
         "drill": facts.last_drill(status),
         "charts": charts_of(history, status.at.timestamp()) if history else (),
         "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],
-        "watcher_lines": status_words.watcher_lines(watcher) if watcher else [],
+        "watcher_lines": watcher_lines(watcher) if watcher else [],
     }
 
 

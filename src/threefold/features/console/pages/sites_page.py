@@ -14,7 +14,7 @@ from threefold.features.failover import failover_health
 from threefold.features.failover.switch_host import is_carried_out_here
 from threefold.features.failover.switching import switch_words
 from threefold.features.failover.switching.switch_request import bytes_behind
-from threefold.health.status.status_words import StatusLine
+from threefold.health.status.status_lines import StatusLine
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.output.words import duration, size
 from threefold.protect.reports.leader_beacon import SILENCE_S

@@ -13,7 +13,8 @@ from threefold.features.cost.measuring import measure_cost
 from threefold.features.cost.objectives import Objectives
 from threefold.features.cost.price_table import prices_of
 from threefold.features.cost.prices import money
-from threefold.health.status.status_words import StatusLine, Tone, store_state
+from threefold.health.status.status_lines import StatusLine, Tone
+from threefold.health.status.status_words import store_state
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.sheet.page import to_html
