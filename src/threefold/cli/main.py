@@ -124,9 +124,13 @@ def make_app(verb: str = "") -> typer.Typer:
 
 
 def commands_of(verb: str) -> dict[str, type[Options]]:
-    """A verb's commands by name, in the order of their definition. ``VerifyLogOptions`` is the command verify-log."""
+    """A verb's commands by name, in the order of their definition.
+
+    ``VerifyLogOptions`` is the command verify-log. The name of a class may begin with its verb: ``FilesRunOptions`` is
+    `files run`.
+    """
     return {
-        re.sub(r"\B(?=[A-Z])", "-", name.removesuffix("Options")).lower(): each
+        re.sub(r"\B(?=[A-Z])", "-", name.removesuffix("Options")).lower().removeprefix(f"{verb}-"): each
         for name, each in vars(import_module(_options_module(verb))).items()
         if isinstance(each, type) and issubclass(each, Options) and each.work
     }

@@ -182,7 +182,7 @@ class UninstallOptions(Options, work="run:uninstall"):
     dry_run: DryRun = False
 
 
-class ListUnitsOptions(Options, work="run:list_units"):
+class ServiceListOptions(Options, work="run:list_units"):
     """Show the installed units, their state, and how often systemd has restarted them.
 
     A running service does not prove that commits are protected: threefold status measures that.

@@ -11,8 +11,8 @@ from threefold.cli.service.install_services import folder_named, install_folder,
 from threefold.cli.service.options import (
     InstallOptions,
     InstallStorageOptions,
-    ListUnitsOptions,
     RestartOptions,
+    ServiceListOptions,
     UninstallOptions,
 )
 from threefold.cli.shared.common import execute
@@ -131,7 +131,7 @@ def uninstall(given: UninstallOptions) -> None:
     output.result({"removed": names, "dry_run": given.dry_run}, *(lines or [empty]))
 
 
-def list_units(given: ListUnitsOptions) -> None:
+def list_units(given: ServiceListOptions) -> None:
     units = installed_units(SYSTEM_UNITS)
     states = unit_states([unit.name for unit in units])
     table, rows = Table("unit", "state", "restarts", box=None, pad_edge=False), []
