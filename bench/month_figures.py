@@ -13,9 +13,9 @@ from typing import Final
 
 import psutil
 
-from threefold.protect.components import open_stores
 from threefold.protect.guard.guard_process import guard_pid
 from threefold.settings.home import Home
+from threefold.settings.opened_stores import open_stores
 from threefold.storage.kinds import KINDS
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.storage.stores.read_turns import READS_AT_ONCE

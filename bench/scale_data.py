@@ -21,10 +21,10 @@ from urllib.parse import urlsplit
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.components import store_configs
 from threefold.protect.snapshot.needed_log import SnapshotLog
 from threefold.settings.home import Home
 from threefold.settings.master_keys import keyring_from
+from threefold.settings.opened_stores import store_configs
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender
 from threefold.storage.quorum.dispatcher import Encode, Encoded

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import together
-from threefold.protect.components import Components, config_of, open_stores
+from threefold.settings.opened_stores import config_of, open_stores
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.object_keys import FORMAT
@@ -53,15 +53,18 @@ def _why_not_new(settings: Settings, answers: Mapping[str, Answer]) -> str:
     return f"{together(silent)} do not answer, and could hold a system" if len(silent) >= QUORUM else ""
 
 
-async def mark_new_member(parts: Components, name: str, membership_in_log: Callable[[], Awaitable[Membership]]) -> bool:
+async def mark_new_member(
+    settings: Settings, store: ObjectStore, membership_in_log: Callable[[], Awaitable[Membership]]
+) -> bool:
     """Mark a store that replaces another, unless the log names it already. Returns whether it was marked now."""
-    is_sftp = any(store.is_sftp and store.name == name for store in parts.settings.store)
-    if not is_sftp or not isinstance(await parts.all_stores[name].read(FORMAT), Unmarked):
+    name = store.name
+    is_sftp = any(each.is_sftp and each.name == name for each in settings.store)
+    if not is_sftp or not isinstance(await store.read(FORMAT), Unmarked):
         return False
     membership = await membership_in_log()
     if name in {*membership.stores, membership.joining, membership.leaving}:
         return False
-    return await _mark(parts.settings, name)
+    return await _mark(settings, name)
 
 
 async def declare_empty(settings: Settings, name: str) -> bool:

@@ -40,3 +40,11 @@ def folders_written_at(settings: Settings, site: Site) -> list[Path]:
 def moving_standbys(sets: Sequence[FileSet]) -> list[str]:
     """The standby names whose agent runs at the active site. The others stay on their hosts."""
     return sorted({each.standby for each in sets} - {each.standby for each in sets if each.on_failover == "stay"})
+
+
+def marker_of(folder: Path, name: str) -> Path:
+    """Return the path of the marker file that exists while a site's folder of the set ``name`` is a standby's copy.
+
+    ``folder`` is the result of `files_folder`.
+    """
+    return folder / f"{name}.copy"

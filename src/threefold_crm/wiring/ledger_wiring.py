@@ -28,7 +28,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
-from threefold.protect.components import Components, active_site_reader, open_parts, store_configs
+from threefold.protect.components import Components, active_site_reader, open_parts
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.protect.production.life import start_of_primary
@@ -36,6 +36,7 @@ from threefold.protect.production.primary_judgement import judge_primary, read_p
 from threefold.protect.production.standing import ProductionRole
 from threefold.protect.reports.leader_beacon import find_leader
 from threefold.settings import master_keys
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import CrmSettings, load, read_tables
 from threefold_crm.edge.edge_erasure import erase_from_edge
 from threefold_crm.erasing import erasure

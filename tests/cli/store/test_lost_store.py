@@ -21,8 +21,8 @@ from threefold.cli.up.options import UpOptions
 from threefold.health.monitor.faults import of_stores
 from threefold.host.init.settings_change import store_secret
 from threefold.kernel.errors import BadInput, Refused
-from threefold.protect.components import store_configs
 from threefold.settings.no_credentials import credential_remedies, credential_warnings
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import to_text, with_store
 from threefold.storage.stores.open_store import open_store

@@ -16,10 +16,10 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import LOADED_FILE
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import discard_event
-from threefold.protect.components import open_stores
 from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys
 from threefold.settings.no_credentials import missing_identity
+from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.files_section import FileSet
 from threefold.storage.stores import new_keys
 from threefold.storage.stores.address import StoreConfig

@@ -19,7 +19,7 @@ from unittest.mock import patch
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster
 from tests.support.processes import VERB, Process, Storage
 from tests.support.waiting import midday_zone, until
-from threefold.protect.components import open_stores
+from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.store import list_keys
 

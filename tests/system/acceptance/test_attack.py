@@ -22,7 +22,7 @@ from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.storage.store_servers import KeepingMinio, keeping_minio
 from tests.support.waiting import until
 from threefold.postgres.server.process import Server
-from threefold.protect.components import store_configs
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import CreateResult, list_keys

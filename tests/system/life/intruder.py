@@ -9,7 +9,7 @@ import os
 import sys
 from pathlib import Path
 
-from threefold.protect.components import store_configs
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ObjectStore, list_keys

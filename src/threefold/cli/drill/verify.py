@@ -31,8 +31,8 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.parsing.text_file import plain_blanks, read_text
-from threefold.protect.components import open_stores
 from threefold.settings.master_keys import load_keyring
+from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.sections import Settings
 
 _AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"

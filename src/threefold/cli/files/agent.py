@@ -25,10 +25,11 @@ from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.majority import STORES
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.protect.components import Components, open_parts, read_membership, site_of, store_configs
+from threefold.protect.components import Components, open_parts, read_membership, site_of
 from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
 from threefold.settings.master_keys import keyring_from
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.stores.connecting.connection_policy import CallerRole

@@ -36,8 +36,8 @@ from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.words import sentence, together
-from threefold.protect.components import config_of
 from threefold.recover.sheet.recovery_sheet import facts_of_new_database, write_sheet
+from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.crm_sections import CrmMailSection
 from threefold.settings.sections.desk_section import KEY_FILE, DeskSection, desk_url
 from threefold.settings.sections.sections import Settings, load

@@ -36,7 +36,6 @@ from threefold.protect.components import (
     active_site_reader,
     agent_lock,
     journal_of,
-    named_stores,
     open_parts,
     write_requests,
 )
@@ -53,6 +52,7 @@ from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.recover.estimate.estimate import Rates
 from threefold.settings.master_keys import wrapped_key_if_needed
+from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import Membership, StoreReplacedError
 from threefold.upkeep.prune.prune_wiring import renewal_of

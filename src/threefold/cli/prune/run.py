@@ -17,8 +17,9 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.features import Feature
 from threefold.kernel.machine.machine_id import this_boot
 from threefold.kernel.output.words import duration, plural, size, together
-from threefold.protect.components import check_membership, store_configs
+from threefold.protect.components import check_membership
 from threefold.protect.leader.production_choice import naming_successor, require_production
+from threefold.settings.opened_stores import store_configs
 from threefold.storage.stores.keeping import Keeping
 from threefold.storage.stores.keeping_probe import late_freeing
 from threefold.storage.stores.reserve import keep_reserves

@@ -13,9 +13,9 @@ from pathlib import Path
 from pydantic import ValidationError
 
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavailable
-from threefold.protect.components import store_configs
 from threefold.recover.before.find_systems import has_system, listed, search_store, systems_elsewhere
 from threefold.settings.no_credentials import lacks_credentials, store_argument
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections import IF_LOST
 from threefold.settings.sections.sections import Settings, SystemSection, read_tables
 from threefold.settings.sections.store_section import Store

@@ -19,7 +19,8 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
-from threefold.protect.components import open_parts, store_configs
+from threefold.protect.components import open_parts
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
 from threefold.ui.web.secret_link import Exposure
 

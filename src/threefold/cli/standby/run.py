@@ -25,8 +25,9 @@ from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.metrics import Sample
 from threefold.kernel.output.words import size
 from threefold.kernel.report import log_event
-from threefold.protect.components import open_parts, site_of, store_configs
+from threefold.protect.components import open_parts, site_of
 from threefold.protect.leader.site_paths import data_dir_of
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.stores.connecting.connection_policy import CallerRole
 

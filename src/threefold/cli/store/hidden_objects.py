@@ -12,8 +12,8 @@ from threefold.cli.shared.options import CONFIG, AsOfOptions, KeyOptions
 from threefold.host.init.from_stores.successor import is_new
 from threefold.kernel.crypto.wrapped_keys import WrongOpener
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
-from threefold.protect.components import store_configs
 from threefold.recover.attack.unhide.signs import hiding_sentence, hiding_stores, name_hidden_objects
+from threefold.settings.opened_stores import store_configs
 from threefold.storage.stores.address import StoreConfig
 
 

@@ -19,9 +19,9 @@ from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import owner_of
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing import text_file
-from threefold.protect.components import config_of
 from threefold.recover.before.find_systems import has_system
 from threefold.settings.no_credentials import keys_to_enter, variables_of
+from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.storage.stores.store import Unknown, Unmarked

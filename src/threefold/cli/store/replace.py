@@ -21,7 +21,7 @@ from threefold.host.systemd.folder_services import running_services
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import duration, size
-from threefold.protect.components import Components, named_stores
+from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.fill import AHEAD
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
@@ -30,6 +30,7 @@ from threefold.protect.reports.wake_up import current_leader
 from threefold.protect.sftp_markers import mark_new_member
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.no_credentials import keys_to_enter
+from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import load
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
@@ -84,7 +85,7 @@ def stage(named: ConfiguredStores, membership: Membership) -> str:
 
 async def _prepare(given: ReplaceOptions, parts: Components, named: ConfiguredStores) -> None:
     in_log = partial(membership_in_log, parts.stores, parts.keyring, parts.clock, parts.membership)
-    if await mark_new_member(parts, named.joining, in_log):
+    if await mark_new_member(parts.settings, parts.all_stores[named.joining], in_log):
         given.output.note(f"the folder of {named.joining} now has the marker of a store")
 
 

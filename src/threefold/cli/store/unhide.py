@@ -24,12 +24,12 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
 from threefold.kernel.output.words import plural, size
 from threefold.kernel.parsing.time_text import read_moment
-from threefold.protect.components import store_configs
 from threefold.recover.attack.unhide.key_repair import StoreOutcome
 from threefold.recover.attack.unhide.signs import of_system, systems_in
 from threefold.recover.attack.unhide.store_pass import Unhide
 from threefold.recover.before.find_systems import NAME
 from threefold.settings.master_keys import OPENER_HINT, keyring_from, opener_of_environment
+from threefold.settings.opened_stores import store_configs
 from threefold.storage.stores.address import StoreConfig
 
 _MAX_SHOWN: Final = 5

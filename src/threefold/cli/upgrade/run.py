@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from datetime import datetime
 from typing import Any, Final
 
@@ -15,11 +15,12 @@ from rich.text import Text
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.terminal_format import facts_table, moment, table
 from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, FinishOptions, ForgetOptions, UpgradeCheckOptions
+from threefold.features.managed_database.source_wiring import has_copy_ended
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.version import version
-from threefold.protect.components import Components
+from threefold.protect.components import Components, active_site_reader
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.production_choice import missing_take_over
 from threefold.protect.primary.commit_wait import Effect, effect_of
@@ -143,6 +144,9 @@ async def check(given: UpgradeCheckOptions) -> None:
     async with given.open("upgrade") as parts:
         await register(COMMANDS, parts.stores, parts.keyring, parts.clock)  # before the list is read
         seen = await situation_of(parts, detailed=True)
+        if seen.has_source and seen.primary is not None:
+            site = (await active_site_reader(parts)()).site
+            seen = replace(seen, copy_ended=await has_copy_ended(parts.settings, site))
         _supported(seen.primary.major if seen.primary else None)
         upgrade_rules.check_target(seen, to_major)
         majors = sorted({*seen.stored.majors, to_major, seen.notice.to_major} - {0})

@@ -25,7 +25,8 @@ from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.output.words import first_line
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.protect.components import Components, named_stores, read_membership
+from threefold.protect.components import Components, read_membership
+from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import Settings
 
 T = TypeVar("T")

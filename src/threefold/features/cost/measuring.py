@@ -26,8 +26,9 @@ from threefold.features.cost.price_table import providers_of, terms_of
 from threefold.features.cost.prices import Prices
 from threefold.health.requirements.activity import read_counters
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.protect.components import Components, active_site_reader, journal_of, store_configs
+from threefold.protect.components import Components, active_site_reader, journal_of
 from threefold.protect.sites.switch_steps import StepKind
+from threefold.settings.opened_stores import store_configs
 from threefold.storage.stores.keeping_probe import late_freeing
 from threefold.storage.traffic.request_counts import FILES, LOG
 from threefold.storage.traffic.traffic_recorder import read_traffic

@@ -80,3 +80,10 @@ async def copy_condition(settings: Settings, dsn: str | None, timeout_s: float) 
     except ThreefoldError as error:
         return unknown(error.message)
     return assess_copy(await observe(config, SystemClock(), timeout_s), config)
+
+
+async def has_copy_ended(settings: Settings, site: str) -> bool:
+    """Find out whether the copy at ``site`` was upgraded or recovered, and is neither promoted nor being made again."""
+    dsn = next((each.dsn for each in settings.sites() if each.name == site), None)
+    state = (await copy_condition(settings, dsn, timeout_s=5.0)).facts.state
+    return state is not None and state.recovered and not state.promoted

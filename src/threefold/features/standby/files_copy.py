@@ -19,7 +19,7 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.features.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets, marker_of
+from threefold.features.standby.files_place import CopyPlace, admit_application, is_open_to_all, link_targets
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import NoProgress, Progress
@@ -42,6 +42,7 @@ from threefold.protect.files.restoring.sweep import (
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
+from threefold.settings.file_paths import marker_of
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Lineage, Moment, Why, as_tree
 from threefold.storage.files.file_version import Version, microseconds

@@ -30,14 +30,6 @@ class CopyPlace:
     neighbour: Path | None = None
 
 
-def marker_of(folder: Path, name: str) -> Path:
-    """Return the path of the marker file that exists while a site's folder of the set ``name`` is a standby's copy.
-
-    ``folder`` is the one of `CopyPlace`.
-    """
-    return folder / f"{name}.copy"
-
-
 def link_targets(root: Path, names: Iterable[str]) -> dict[str, str]:
     """Return the target of each of these paths below ``root`` that is a symbolic link, as the link spells it."""
     found = {}

@@ -12,11 +12,11 @@ from threefold.health.checks.survival import NO_LOCK, is_said_elsewhere, surviva
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.protect.components import config_of
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold.protect.reports.store_memory import recall, remember
 from threefold.protect.reports.survival import REDUCED, Kept, reductions, with_answers
+from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.keeping import ATTACK_PAGE, Keeping

@@ -18,7 +18,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import size
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.sql import read_only_session
-from threefold.protect.components import config_of
+from threefold.settings.opened_stores import config_of
 from threefold.storage.stores.address import is_sftp
 
 OWN: Final = "own-disk"

@@ -14,12 +14,13 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.finding import Finding, Phrase, Severity
 from threefold.kernel.version import version
-from threefold.protect.components import primary_of, store_configs
+from threefold.protect.components import primary_of
 from threefold.protect.registry.known_processes import KnownProcess
 from threefold.protect.registry.registration import pid_of, runs_here, started_at
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.in_use import FOLDER, fingerprints
 from threefold.settings.master_keys import keyring_from, opener_of_environment
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
 
 OUTDATED: Final = "settings-outdated"

@@ -59,7 +59,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.process.start_mark import is_starting
 from threefold.postgres.host_choice import HostState
 from threefold.postgres.hosts import has_several
-from threefold.protect.components import Components, named_stores, primary_of
+from threefold.protect.components import Components, primary_of
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -73,6 +73,7 @@ from threefold.protect.reports.store_memory import recall
 from threefold.recover.before.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 from threefold.recover.estimate.estimate import DEFAULT_RATES
+from threefold.settings.opened_stores import named_stores
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver

@@ -45,11 +45,11 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.words import together
 from threefold.kernel.parsing import text_file
-from threefold.protect.components import config_of
 from threefold.protect.files.later.record import read_state
 from threefold.protect.files.restoring.hold import hold_file, read_hold
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of
+from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.settings.sections.toml_tables import OFF, KeyPath, off_paths, to_text, with_store

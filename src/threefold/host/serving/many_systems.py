@@ -22,9 +22,10 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.process.restart_policy import STABLE_S, restart_delay_s
 from threefold.kernel.process.start_order import starting_systems, until_loop_has_time
 from threefold.kernel.report import log_event
-from threefold.protect.components import conninfo_of, open_configured, store_configs
+from threefold.protect.components import conninfo_of
 from threefold.settings.master_keys import keyring_from, opener_of_environment, wrapped_key_of
 from threefold.settings.no_credentials import credential_warnings
+from threefold.settings.opened_stores import open_configured, store_configs
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.system_files import load_system
 from threefold.storage.stores.clients import shared_clients

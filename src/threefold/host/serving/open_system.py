@@ -19,8 +19,9 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.protect.components import Components, named_stores, open_stores, store_configs
+from threefold.protect.components import Components
 from threefold.settings.master_keys import keyring_from, load_keyring, opener_of_environment
+from threefold.settings.opened_stores import named_stores, open_stores, store_configs
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.system_files import load_system
 from threefold.storage.quorum.object_keys import WRAPPED

@@ -24,8 +24,9 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.hints import as_typed
 from threefold.kernel.output.user_shell import calling_shell, naming_settings
 from threefold.postgres.binaries import ServerAccount
-from threefold.protect.components import primary_of, store_configs
+from threefold.protect.components import primary_of
 from threefold.settings.master_keys import keyring_from, opener_of_environment
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings, load
 
 _NEED_STORES: Final = {

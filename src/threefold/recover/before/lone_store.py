@@ -8,8 +8,8 @@ from typing import Final
 
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.protect.components import open_stores
 from threefold.settings.no_credentials import how_to_give, lacks_credentials
+from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver

@@ -1,6 +1,6 @@
 """Reads threefold.toml and the environment into frozen settings.
 
-The settings hold plain values; only protect/components.py builds clocks, stores and keyrings from them. The
+The settings hold plain values; other modules build clocks, stores and keyrings from them. The
 environment overrides the file: ``THREEFOLD_SYSTEM__DSN`` replaces ``dsn`` of ``[system]``.
 
 Secrets are given by reference (``env:NAME``, ``file:PATH``, relative to the file's folder) and read when they are

@@ -9,7 +9,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import duration
-from threefold.protect.components import store_configs
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.store_time import seconds_ahead
 from threefold.storage.vault.retention import RetentionPolicy

@@ -12,7 +12,6 @@ from contextlib import closing
 from datetime import datetime
 from typing import Final
 
-from threefold.features.managed_database.source_wiring import copy_condition
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
@@ -28,15 +27,12 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.primary.commit_wait import problems
 from threefold.protect.reports.leader_beacon import read_leader, sequence
 from threefold.protect.sites.agent_beacon import read_agent
-from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
 from threefold.storage.quorum.upgrade_notice import read_notice
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.upgrade.steps import KEPT_SETTINGS
 from threefold.upkeep.upgrade.upgrade_rules import RunningCluster, Situation, StoredCluster
-
-_COPY_TIMEOUT_S: Final = 5.0
 
 _APPLICATION: Final = "threefold upgrade"
 _TIMEOUT_S: Final = 10.0
@@ -91,16 +87,7 @@ async def situation_of(parts: Components, *, detailed: bool = False) -> Situatio
         alarmed_agents=alarmed,
         folder_system=system_identifier_of(folder) if folder and local else None,
         has_source=settings.source is not None,
-        copy_ended=detailed and primary is not None and await _copy_ended(settings, active.site),
     )
-
-
-async def _copy_ended(settings: Settings, site: str) -> bool:
-    if settings.source is None:
-        return False
-    dsn = next((each.dsn for each in settings.sites() if each.name == site), None)
-    state = (await copy_condition(settings, dsn, _COPY_TIMEOUT_S)).facts.state
-    return state is not None and state.recovered and not state.promoted
 
 
 async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) -> RunningCluster:

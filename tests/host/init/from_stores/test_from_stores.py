@@ -32,13 +32,13 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.protect.applications.known_applications import Application, presets
-from threefold.protect.components import open_stores
 from threefold.protect.files.wiring.files_secrets import store_keys
 from threefold.protect.sites.switch_journal import SwitchJournal
 from threefold.protect.sites.switch_steps import StepKind
 from threefold.recover.before.find_systems import SystemSearch
 from threefold.recover.sheet.recovery_sheet import has_sheet, write_sheet
 from threefold.recover.sheet.server_facts import ServerFacts
+from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.drill_section import DrillPlan
 from threefold.settings.sections.sections import Settings, load, section_of
 from threefold.settings.sections.toml_tables import to_text, with_keys_switched_on

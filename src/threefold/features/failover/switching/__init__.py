@@ -1,8 +1,6 @@
-"""Makes another site the active one: the journal of switches, their steps, and the standby that is promoted.
+"""Makes another site the active one: carries out the steps that protect/sites records, and promotes the standby.
 
-Read protect/sites/switch_steps.py first. It defines the steps of a switch, and which site they make active.
-protect/sites/step_consensus.py decides each step on two of three stores, and protect/sites/switch_journal.py runs that
-procedure against the stores. switch.py carries a switch out, and explains why two sites never confirm commits together.
+switch.py carries a switch out, and explains why two sites never confirm commits together.
 It fixes the end of the log, controls PostgreSQL through standby_manager.py, and names the one folder that may be
 promoted with copy_id.py.
 

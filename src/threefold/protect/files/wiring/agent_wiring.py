@@ -18,7 +18,7 @@ from threefold.kernel.disk.variables_file import refresh_variables
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.protect.components import Components, check_membership, conninfo_of, journal_of, site_of, store_configs
+from threefold.protect.components import Components, check_membership, conninfo_of, journal_of, site_of
 from threefold.protect.files.restoring.hold import check_hold, hold_file
 from threefold.protect.files.sources.bucket_source import BucketSource
 from threefold.protect.files.sources.folder_source import FolderSource
@@ -30,6 +30,7 @@ from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.protect.sites.files_site_rule import why_idle
 from threefold.settings.file_paths import path_at
 from threefold.settings.no_credentials import key_variables
+from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.files.set_stores import SetStores

@@ -6,13 +6,12 @@ import os
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from threefold.features.standby.files_place import marker_of
 from threefold.kernel.errors import NotFound
 from threefold.protect.components import Components, active_site_reader
 from threefold.protect.files.restoring.in_place import live_root
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.wiring.files_rows import other_databases
-from threefold.settings.file_paths import files_folder, path_at
+from threefold.settings.file_paths import files_folder, marker_of, path_at
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.files.file_version import Kind, Version, shown
