@@ -23,8 +23,8 @@ from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores.given import given_stores
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.log_init import NewLog, open_or_create_log
-from threefold.protect.sftp_markers import declare_empty
 from threefold.settings.sections.sections import load
+from threefold.settings.sftp_markers import declare_empty
 from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -27,11 +27,11 @@ from threefold.protect.leader.fill import AHEAD
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.protect.reports.wake_up import current_leader
-from threefold.protect.sftp_markers import mark_new_member
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.no_credentials import keys_to_enter
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import load
+from threefold.settings.sftp_markers import mark_new_member
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver

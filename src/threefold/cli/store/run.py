@@ -17,10 +17,10 @@ from threefold.kernel.network.rate_limit import rate_of
 from threefold.kernel.output.words import plural, size
 from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
-from threefold.protect.sftp_markers import declare_empty
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import Settings
+from threefold.settings.sftp_markers import declare_empty
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses

@@ -21,12 +21,12 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Refused
 from threefold.protect.files.wiring.files_secrets import store_keys
 from threefold.protect.leader.log_init import NewLog, open_or_create_log
-from threefold.protect.sftp_markers import declare_empty, mark_new_system
 from threefold.recover.before.find_systems import search_store
 from threefold.settings.no_credentials import store_argument
 from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import to_text
+from threefold.settings.sftp_markers import declare_empty, mark_new_system
 from threefold.settings.stored_settings import WITHHELD, secrets_of, storable_tables
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import list_keys

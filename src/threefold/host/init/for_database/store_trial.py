@@ -29,10 +29,10 @@ from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.protect.leader.log_init import require_separate
-from threefold.protect.sftp_markers import mark_new_system
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
+from threefold.settings.sftp_markers import mark_new_system
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.server.server_process import create_bucket
 from threefold.storage.stores.address import StoreConfig
