@@ -27,7 +27,8 @@ def test_the_table_of_all_systems_names_each_serious_reason() -> None:
         Finding("snapshot", Severity.WARNING, "no snapshot yet"),
     )
     lines = _reasons(
-        [Mock(system="beta", assessment=Assessment(Protection.UNPROTECTED, False, reasons), acceptable=())]
+        [Mock(system="beta", assessment=Assessment(Protection.UNPROTECTED, False, reasons), acceptable=())],
+        verbose=True,
     )
     assert [each.text in "".join(lines) for each in reasons] == [True, True, False]
 

@@ -10,6 +10,9 @@ from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Finding
+from threefold.protect.primary.agent_links import WalSender
+from threefold.protect.primary.commit_wait import PrimaryState, problems
 from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
 from threefold.protect.sites.switch_steps import Switches
 
@@ -17,6 +20,19 @@ NOW = datetime(2026, 1, 1, 12, tzinfo=UTC)
 _NAMES = ("S1", "S2", "S3")
 _STREAMING = LeaderSeen("streaming", "", 1.0)
 _WAITING_FOR_STORES = Commits(())
+_SERVER = WalSender("threefold", "streaming", "sync", ours=True, flushed=1)
+PRIMARY = PrimaryState(
+    in_recovery=False, standby_names="ANY 1 (threefold)", synchronous_commit="on", senders=(_SERVER,)
+)
+(SERVER_ABSENT,) = problems(replace(PRIMARY, senders=()), sync=True)
+
+
+def stalled_agent(name: str) -> Finding:
+    """The primary's problem while this files agent is connected, and confirms nothing."""
+    agent = WalSender(name, "streaming", "sync", ours=False, flushed=1)
+    state = replace(PRIMARY, standby_names=f"FIRST 2 (threefold, {name})", senders=(_SERVER, agent), lags_s={name: 20})
+    (problem,) = problems(state, sync=True)
+    return problem
 
 
 def status_of(

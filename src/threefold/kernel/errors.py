@@ -8,15 +8,20 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
+from threefold.kernel.output.finding import Finding, Origin, Severity
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command, FreeText, Remedy
+
 
 class ThreefoldError(Exception):
     """The base class of all errors that are shown to the user.
 
-    ``message`` says what happened, and ``hint`` what to do. If the error can become a finding, give the commands in its
-    hint as data (kernel/output/remedy.py), and pass the hint on as the finding's remedy.
+    ``message`` says what happened, and ``hint`` what to do. A finding that is made from the error takes the hint as its
+    remedy, so give the commands in it as data where you can (output/remedy.py). ``origin`` is the part that has failed,
+    if the error shows that.
 
-    ``kind`` is the error's name in JSON output, which never changes.
-    A class that was renamed states its first name: ``class NotFound(ThreefoldError, kind="NotThere")``.
+    ``kind`` is the error's name in JSON output, which never changes. A class that was renamed states its first name:
+    ``class NotFound(ThreefoldError, kind="NotThere")``.
     """
 
     exit_code: ClassVar[int] = 1
@@ -26,10 +31,23 @@ class ThreefoldError(Exception):
         super().__init_subclass__()
         cls.kind = kind or cls.__name__
 
-    def __init__(self, message: str, *, hint: str = "") -> None:
+    def __init__(self, message: str, *, hint: str = "", origin: Origin | None = None) -> None:
         super().__init__(message)
         self.message = message
-        self.hint = hint
+        self.hint: str = hint if isinstance(hint, Command | Remedy) else FreeText(hint)
+        self.origin = origin
+
+    def as_finding(self, finding_id: str, severity: Severity, *, subject: str = "") -> Finding:
+        """Report the error as a finding, which keeps its remedy and its origin."""
+        return Finding(
+            finding_id,
+            severity,
+            self.message,
+            self.hint,
+            subject=subject,
+            origin=self.origin,
+            plain_cause=plain_terms(self.message),
+        )
 
     def facts(self) -> dict[str, Any]:
         """Return the further fields that this kind of error has in JSON output."""

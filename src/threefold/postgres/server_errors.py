@@ -12,7 +12,7 @@ import re
 import psycopg
 
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.output.finding import Phrase
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.output.sql_text import identifier
 from threefold.postgres import maintenance, pooler
 from threefold.postgres.login_refusal import InvalidLogin, LoginUnavailable, RefusalKind, read_refusal
@@ -79,7 +79,7 @@ def of_connection(error: psycopg.Error) -> ThreefoldError:
         return Unavailable(not_now, hint=_RETRIED)
     refusal = read_refusal(error)
     if refusal is None or refusal.kind is RefusalKind.UNKNOWN:
-        return Unavailable(f"{Phrase.CANNOT_CONNECT}: {text}", hint=_UNREACHABLE)
+        return Unavailable(f"cannot connect to the primary: {text}", hint=_UNREACHABLE, origin=Origin.DATABASE)
 
     if refusal.kind is RefusalKind.POOLER:
         return InvalidLogin(f"a connection pooler rejected the connection: {text}", hint=pooler.HINT, refusal=refusal)

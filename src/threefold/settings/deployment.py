@@ -10,10 +10,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from pathlib import Path
-from shlex import quote
 from typing import Final
 
 from threefold.kernel import local_files
+from threefold.kernel.output.remedy import Command, Remedy
 
 RESTART_UP: Final = "stop `threefold up` and start it again"
 SHARED_UNIT: Final = "threefold-protect-all"  # the DRaaS server of all systems of a host
@@ -81,7 +81,7 @@ class Deployment:
     @property
     def up_command(self) -> str:
         """The command that starts `threefold up` again, or "" if that has never run this system."""
-        return f"threefold up {quote(str(self.folder))}" if self.has_own_folder and self.up_has_started else ""
+        return Command("up", self.folder) if self.has_own_folder and self.up_has_started else ""
 
     @property
     def up_protects_existing_database(self) -> bool:
@@ -94,18 +94,18 @@ class Deployment:
         return is_meant_for_up and self.has_folder_settings and not self.ownership.owns_primary
 
     @property
-    def service_restart(self) -> str:
+    def service_restart(self) -> Command:
         """The command that restarts the services of a system that has some."""
         if self.units.get("protect") == SHARED_UNIT:
-            return "threefold service restart --all"
+            return Command("service restart", "--all")
         has_only_a_name = self.is_system_of_host and not self.has_folder_settings
         target = self.system if has_only_a_name else str(self.folder)
-        return f"threefold service restart {quote(target)}"
+        return Command("service restart", target)
 
     def restart_advice(self, verb: str = "protect") -> str:
         """Say in a clause how the running `threefold VERB` gets changed settings."""
         if self.runner is Runner.SERVICES:
-            return f"run `{self.service_restart}`"
+            return Remedy("run ", self.service_restart.quoted)
         if self.runner is Runner.UP and verb not in {"sentinel", "standby"}:
             return RESTART_UP
         return f"restart `threefold {verb}`"

@@ -121,9 +121,12 @@ def test_each_command_gets_the_settings_in_the_form_that_it_takes() -> None:
 
 
 def _texts(node: ast.AST) -> list[str]:
-    """The strings of a module without docstrings. A computed part is spelled VALUE."""
+    """The strings and the commands of a module, without docstrings. A computed part is spelled VALUE."""
     if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
         return []
+    if isinstance(node, ast.Call) and getattr(node.func, "id", "") == "Command" and _texts(node.args[0]) != [""]:
+        words = [each.value if isinstance(each, ast.Constant) else "VALUE" for each in node.args]
+        return [" ".join(["threefold", *words])]
     if isinstance(node, ast.JoinedStr):
         return ["".join(str(each.value) if isinstance(each, ast.Constant) else " VALUE" for each in node.values)]
     if isinstance(node, ast.Constant):
@@ -133,7 +136,9 @@ def _texts(node: ast.AST) -> list[str]:
 
 def test_the_commands_in_all_messages_parse() -> None:
     sources = (file.read_text() for file in Path(package.__file__).parent.rglob("*.py"))
-    texts = {text for source in sources if "threefold " in source for text in _texts(ast.parse(source))}
+    texts = {
+        text for source in sources if re.search(r"threefold |Command\(", source) for text in _texts(ast.parse(source))
+    }
     proposed = {command for text in texts for command in commands_in(text.replace("  VALUE", " VALUE"))}
     assert len(proposed) > 100
     problems = {each: problem(shlex.split(each.replace("--system", "--config"))[1:], whole=False) for each in proposed}

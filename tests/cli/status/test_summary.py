@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.plain_output import assert_plain, unwrapped
-from tests.support.statuses import NOW, status_of
+from tests.support.statuses import NOW, SERVER_ABSENT, status_of
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary
 from threefold.features.undo.alerts.beacon import WatchState
@@ -20,16 +20,13 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.notes import Doubt, StoreAway
 from threefold.protect.primary.active_site import GUARD_SESSION
-from threefold.protect.primary.commit_wait import GOES_ON, Effect, commit_finding
+from threefold.protect.primary.commit_wait import GOES_ON
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import DEFAULT_RATES
 
 ALL = ("S1", "S2", "S3")
 STOPPED = LeaderSeen("stopped", "", 30.0)
-ABSENT = commit_finding(
-    Effect.BLOCKED, "commits wait: no DRaaS server is connected to the primary", "threefold protect"
-)
-GOING_ON = Commits((commit_finding(Effect.UNCONFIRMED, GOES_ON, ""),))
+GOING_ON = Commits((GOES_ON,))
 NO_LOSS = "would lose no confirmed change"
 
 
@@ -39,7 +36,7 @@ def points_with(snapshots):
 
 
 def stopped(limit_s):
-    status = status_of(seen=STOPPED, commits=Commits((ABSENT,), guard=GUARD_SESSION))
+    status = status_of(seen=STOPPED, commits=Commits((SERVER_ABSENT,), guard=GUARD_SESSION))
     core = Core(status.commits, STOPPED, status.stores)
     return replace(status, assessment=judge(core, Surroundings(Setup(limit_s, "threefold up dr"))).whole)
 

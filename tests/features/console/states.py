@@ -10,7 +10,7 @@ from tests.support.statuses import status_of
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.protect.primary.commit_wait import GOES_ON, Effect, commit_finding
+from threefold.protect.primary.commit_wait import GOES_ON
 
 ENDED = LeaderSeen("streaming", "", 1.0, "(process 7) has ended")
 NO_ANSWER = Commits(None, "connection refused")
@@ -31,5 +31,5 @@ def with_standby(status: ProtectionStatus, age_s: float = 1, **report: Any) -> P
 PROTECTED = judged()
 STORE_DOWN = judged(silent=("S3",))
 NOBODY_SAVES = judged(silent=("S2", "S3"))
-GOING_ON = judged(silent=("S2", "S3"), commits=Commits((commit_finding(Effect.UNCONFIRMED, GOES_ON),)))
+GOING_ON = judged(silent=("S2", "S3"), commits=Commits((GOES_ON,)))
 SITE_LOST = judged(commits=NO_ANSWER, seen=LeaderSeen("streaming", "", 60.0), silent=("S1",))

@@ -20,7 +20,7 @@ from tests.features.console.states import (
     judged,
     with_standby,
 )
-from tests.support.statuses import NOW, status_of
+from tests.support.statuses import NOW, stalled_agent, status_of
 from threefold.features import console
 from threefold.features.console.console_visit import TEMPLATES
 from threefold.features.console.pages import overview_facts, overview_page, systems_page
@@ -110,7 +110,7 @@ def test_a_fault_has_its_cause_and_remedy_and_no_rpo() -> None:
 
 
 def test_with_silent_stores_the_pages_lead_with_them_and_not_with_the_files_agent() -> None:
-    stalled = Commits((commit_finding(Effect.BLOCKED, "commits wait: the files agent a has stopped confirming"),))
+    stalled = Commits((stalled_agent("threefold_files"),))
     status = judged(commits=stalled, seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3"))
     lead, _, details = _overview(status).partition("<details>")
     assert "The stores S1, S2 and S3 are unavailable" in lead

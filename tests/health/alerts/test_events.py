@@ -20,22 +20,25 @@ from threefold.health.monitor import faults, guard_faults
 from threefold.health.monitor.fault_times import OUTAGE, FaultTimer
 from threefold.health.rules.judgement import Setup
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.hints import Shell
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.report import discard_event
 from threefold.postgres.host_choice import Host, HostRole, HostState
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION
-from threefold.protect.primary.commit_wait import GOES_ON, Effect, PrimaryState, commit_finding, problems
+from threefold.protect.primary.commit_wait import GOES_ON, PrimaryState, problems
 from threefold.protect.reports.check_results import Check
 
 __all__ = ["world"]
 JARGON = r"DRaaS|epoch|leader|voting|timeline|durability|RPO|guard(?! --now)|slot|scrub|sentinel|fence|bridge"
-GOING_ON = replace(WAITING, problems=(commit_finding(Effect.UNCONFIRMED, GOES_ON),))
+GOING_ON = replace(WAITING, problems=(GOES_ON,))
 NOT_SET_UP = replace(WAITING, problems=problems(PrimaryState(False, "", "on"), sync=True))
 NO_DATABASE = replace(WAITING, error="connection refused")
 CHECKED = ("data-lost", "own-disk", "scrub", "snapshot", "slots", "source", "store-key", "store-room")
+FULL_DISK = Finding(
+    "own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room", traits=(Trait.DISK_FULL,)
+)
 SYMPTOM = guard_faults.going_on("the DRaaS server did not confirm commits", "")
 
 
@@ -295,8 +298,10 @@ async def test_without_a_limit_the_decision_to_go_on_is_news(office) -> None:
 
 async def test_a_full_disk_that_stops_postgresql_is_one_event(office) -> None:
     office.node()
-    office.found = [Finding("own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room")]
-    office.found.append(Finding("slots", Severity.WARNING, "400 B of WAL will fill the primary's disk"))
+    office.found = [FULL_DISK]
+    office.found.append(
+        Finding("slots", Severity.WARNING, "400 B of WAL will fill the primary's disk", traits=(Trait.FILLS_DISK,))
+    )
     office.world.commits = NO_DATABASE
     assert await office.after(100) == ["protection began"]
     assert office.text.startswith("crm: CRITICAL: the disk of /dr")
@@ -318,7 +323,11 @@ async def test_the_next_leader_ends_what_three_other_processes_began(office) -> 
     primary = PrimaryState(False, "", "on", guard=GUARD_SESSION)
     office.sender("protect")(faults.of_ended_standby(APPLICATION_NAME, primary, office.setup))
     office.sender("files")(faults.of_ended_standby("threefold_files", primary, office.setup))
-    office.sender()(guard_faults.going_on("the DRaaS server is not connected (too few stores answer)", ""))
+    office.sender()(
+        guard_faults.going_on(
+            "the DRaaS server is not connected", "", detail="too few stores answer", origin=Origin.STORES
+        )
+    )
     assert await office.after(30) == ["protection began"]
     office.node()
     assert await office.after(200) == ["protection over"]
@@ -327,7 +336,7 @@ async def test_the_next_leader_ends_what_three_other_processes_began(office) -> 
 async def test_a_disk_that_fills_during_an_outage_is_worse(office) -> None:
     office.node().cut(*NAMES)
     await office.after(60)
-    office.found = [Finding("own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room")]
+    office.found = [FULL_DISK]
     assert await office.after(100) == ["protection worse"]
 
 

@@ -14,7 +14,7 @@ from tests.support.monitoring.simulation import KEYRING, WAITING, Node, World, w
 from threefold.health.monitor.files_faults import FilesFaults
 from threefold.health.rules.files_condition import WantedSet
 from threefold.protect.primary.agent_links import AgentLink
-from threefold.protect.reports.files_beacon import AgentStatus, FilesProblem, SetStatus, write_agent
+from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, files_problem, write_agent
 
 __all__ = ["world"]
 
@@ -41,7 +41,7 @@ async def _leader(world: World) -> Node:
 @pytest.mark.parametrize("kind", ["root-missing", "mass-change", "unreadable"])
 async def test_a_problem_lasts_until_a_running_agent_no_longer_reports_it(world: World, kind: str) -> None:
     node = await _leader(world)
-    await _report(world, problems=(FilesProblem(kind, "text"),))
+    await _report(world, problems=(files_problem(kind, "text"),))
     assert await world.after(90) == [f"files/media/{kind} began"]
     world.commits = replace(WAITING, agents=())
     assert await world.after(90) == [f"files-agent/{NAME} began"]
@@ -53,7 +53,7 @@ async def test_a_problem_lasts_until_a_running_agent_no_longer_reports_it(world:
 
 async def test_a_slow_upload_gives_no_alert(world: World) -> None:
     await _leader(world)
-    await _report(world, problems=(FilesProblem("open-file", "text"),))
+    await _report(world, problems=(files_problem("open-file", "text"),))
     assert await world.after(55) == []
     assert await world.after(120) == ["files/media/open-file began"]
 

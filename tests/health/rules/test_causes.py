@@ -5,13 +5,14 @@ from __future__ import annotations
 import pytest
 
 from tests.features.console.states import ENDED, GOING_ON, NO_ANSWER, NOBODY_SAVES, STORE_DOWN, judged
-from threefold.health.rules.cause_words import what_happened
-from threefold.health.rules.causes import ON_OWN_DISK, events_of
+from tests.support.statuses import stalled_agent
+from threefold.health.checks.disks import on_own_disk
+from threefold.health.rules.causes import events_of, what_happened
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.kernel.output.finding import Finding, Origin, Severity
-from threefold.protect.primary.commit_wait import WAIT, Effect, commit_finding, stalled_agent
+from threefold.protect.reports.stored_findings import with_facts_of_text
 
-AGENT_STALLS = Commits((commit_finding(Effect.BLOCKED, WAIT + stalled_agent("threefold_files")),))
+AGENT_STALLS = Commits((stalled_agent("threefold_files"),))
 ALL_SILENT = judged(commits=AGENT_STALLS, seen=LeaderSeen("streaming", "", 60.0), silent=("S1", "S2", "S3"))
 NO_DATABASE = judged(commits=NO_ANSWER, seen=LeaderSeen("waiting-for-primary", "", 1))
 
@@ -44,8 +45,11 @@ def test_no_outage_explains_another_fault(fault) -> None:
 
 
 def test_only_what_shares_a_disk_shares_its_event() -> None:
-    texts = {"primary-disk": ON_OWN_DISK, "own-disk": "", "store-room/S1": ON_OWN_DISK, "store-room/S2": ""}
-    events = events_of(Finding(fault, Severity.WARNING, f"little room{text}") for fault, text in texts.items())
+    primary, own, first, second = (
+        Finding(each, Severity.WARNING, "little room")
+        for each in ("primary-disk", "own-disk", "store-room/S1", "store-room/S2")
+    )
+    events = events_of([on_own_disk(primary), own, on_own_disk(first), second])
     assert [(each.cause.id, len(each.consequences)) for each in events] == [("own-disk", 2), ("store-room/S2", 0)]
 
 
@@ -65,5 +69,5 @@ def test_only_what_shares_a_disk_shares_its_event() -> None:
     ],
 )
 def test_the_texts_in_stored_records_keep_their_cause(text: str, origin: Origin) -> None:
-    (event,) = events_of([Finding("protection", Severity.CRITICAL, text)])
+    (event,) = events_of([with_facts_of_text(Finding("protection", Severity.CRITICAL, text))])
     assert event.origin is origin

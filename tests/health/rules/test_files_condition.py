@@ -20,7 +20,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect.applications.known_applications import Application, lacking_files, may_lack_files, presets
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import Effect, commit_finding
-from threefold.protect.reports.files_beacon import AgentStatus, FilesProblem, SetStatus
+from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, files_problem
 from threefold.protect.reports.leader_beacon import LeaderStatus
 
 NOW, NAME = datetime(2026, 1, 1, tzinfo=UTC), "threefold_files"
@@ -59,7 +59,7 @@ def _linked(**change: Any) -> Commits:
 
 
 def _problem(kind: str) -> dict[str, Any]:
-    return {"problems": (FilesProblem(kind, f"it has {kind}"),)}
+    return {"problems": (files_problem(kind, f"it has {kind}"),)}
 
 
 def _text(lines: list[Any]) -> str:

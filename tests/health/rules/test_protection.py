@@ -7,7 +7,9 @@ from itertools import product
 
 import pytest
 
+from tests.support.statuses import SERVER_ABSENT
 from threefold.health.rules.protection import Commits, LeaderSeen, Protection, StoreSeen, assess
+from threefold.protect.leader.heir_admission import Barred
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 
 HEALTHY = tuple(StoreSeen(name, "voting", True, 1.0) for name in ("S1", "S2", "S3"))
@@ -89,9 +91,9 @@ def test_one_missing_store_is_degraded_and_two_are_unprotected(change: dict[str,
 
 
 def test_a_fence_is_the_only_reason_for_the_absent_draas_server() -> None:
-    absent = commit_finding(Effect.BLOCKED, "commits wait: no DRaaS server is connected", "threefold protect")
-    leader = LeaderSeen("waiting-for-primary", "commits wait: the primary is fenced; use --take-over", 1.0)
-    (reason,) = assess(Commits((absent,)), leader, HEALTHY).reasons
+    barred = Barred("the primary is fenced", hint="use --take-over")
+    leader = LeaderSeen("waiting-for-primary", f"{barred.message}; {barred.hint}", 1.0, barred=barred.finding)
+    (reason,) = assess(Commits((SERVER_ABSENT,)), leader, HEALTHY).reasons
     assert (reason.text, reason.remedy) == ("commits wait: the primary is fenced", "use --take-over")
 
 

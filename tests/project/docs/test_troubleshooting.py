@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from tests.support import ROOT
 from tests.support.docs.pages import code_in, table_rows
 from tests.support.postgres.cluster import binaries
-from threefold.kernel.output.finding import Phrase
 
 PAGE = "docs/howto/troubleshoot.md"
 
@@ -21,7 +20,7 @@ def _quoted(column: str) -> set[str]:
 
 
 def _strings(node: ast.AST) -> Iterator[str]:
-    """The string literals, without docstrings. A `Phrase` in an f-string counts as a part of its text."""
+    """The string literals, without docstrings."""
     if isinstance(node, ast.Constant):
         yield str(node.value)
     elif isinstance(node, ast.JoinedStr):
@@ -32,11 +31,8 @@ def _strings(node: ast.AST) -> Iterator[str]:
 
 
 def _fixed_text(part: ast.expr) -> str:
-    match part:
-        case ast.Constant(text):
-            return text
-        case ast.FormattedValue(ast.Attribute(ast.Name("Phrase"), name)):
-            return getattr(Phrase, name)
+    if isinstance(part, ast.Constant):
+        return part.value
     return "\n".join(["", *_strings(part), ""])
 
 

@@ -8,14 +8,14 @@ from datetime import timedelta
 
 import pytest
 
-from tests.support.statuses import NOW, status_of
+from tests.support.statuses import NOW, stalled_agent, status_of
 from threefold.health.rules.files_condition import WantedSet, assess_files
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, Protection
 from threefold.health.status.json_form import systems_json
 from threefold.health.status.status_words import store_state
 from threefold.protect.primary.agent_links import AgentLink
-from threefold.protect.primary.commit_wait import GOES_ON, WAIT, CommitReport, Effect, commit_finding, stalled_agent
+from threefold.protect.primary.commit_wait import GOES_ON, WAIT, CommitReport
 from threefold.protect.production.life import shows_life
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus
 from threefold.protect.reports.line_meter import LineMeter, LineReading
@@ -74,8 +74,8 @@ def test_a_full_line_is_the_only_reason_also_while_the_third_store_is_behind() -
 
 
 def test_a_full_line_is_the_cause_of_the_guards_period() -> None:
-    status = status_of(seen=FULL, commits=Commits((commit_finding(Effect.UNCONFIRMED, GOES_ON),)))
-    assert [each.text for each in status.assessment.reasons] == [GOES_ON, TEXT]
+    status = status_of(seen=FULL, commits=Commits((GOES_ON,)))
+    assert [each.text for each in status.assessment.reasons] == [GOES_ON.text, TEXT]
     line = systems_json([status])["systems"][0]["line"]
     assert (line["full"], line["bytes_to_go"], line["seconds_to_go"]) == (True, 40 * MB, 160)
 
@@ -93,14 +93,21 @@ def test_what_no_commit_waits_for_is_a_note(line: LineReport) -> None:
     assert "40.0 MB to go" in found.notes[0].text
 
 
-@pytest.mark.parametrize(("age_s", "cause"), [(3, TEXT), (120, stalled_agent("agent"))])
+@pytest.mark.parametrize(
+    ("age_s", "cause"), [(3, TEXT), (120, "the files agent threefold_files has stopped confirming")]
+)
 def test_an_agent_that_sends_awaited_files_has_not_stopped(age_s: int, cause: str) -> None:
-    stalled = commit_finding(Effect.BLOCKED, WAIT + stalled_agent("agent"))
-    commits = Commits((stalled,), agents=(AgentLink("agent", confirms=True, awaited=True, lag_s=20),))
+    stalled = stalled_agent("threefold_files")
+    commits = Commits((stalled,), agents=(AgentLink("threefold_files", confirms=True, awaited=True, lag_s=20),))
     at = (NOW - timedelta(seconds=age_s)).isoformat()
     sets = tuple(SetStatus(name, "", waits=True) for name in "ab")
-    beacon = AgentStatus("agent", "", 1, at, "running", sets=sets, awaited_bytes=40 * MB, line_rate=RATE)
-    files = assess_files([WantedSet(name, "", "agent", True) for name in "ab"], {"agent": (beacon, True)}, commits, NOW)
+    beacon = AgentStatus("threefold_files", "", 1, at, "running", sets=sets, awaited_bytes=40 * MB, line_rate=RATE)
+    files = assess_files(
+        [WantedSet(name, "", "threefold_files", True) for name in "ab"],
+        {"threefold_files": (beacon, True)},
+        commits,
+        NOW,
+    )
     found = judge(Core(commits, LeaderSeen("streaming", "", 1.0), STORES), Surroundings(files=files)).whole
     assert [each.text for each in found.reasons] == [WAIT + cause]
 

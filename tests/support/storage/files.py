@@ -50,11 +50,11 @@ class Keeping:
     @property
     def problems(self) -> dict[str, str]:
         """The message of each problem, by its kind."""
-        return {each.kind: each.message for each in self.keeper.status().problems}
+        return {each.kind: each.cause for each in self.keeper.status().problems}
 
     def key_of(self, kind: str) -> str:
         """The value for `accept` that the hint of a problem shows."""
-        (hint,) = (each.hint for each in self.keeper.status().problems if each.kind == kind)
+        (hint,) = (each.remedy for each in self.keeper.status().problems if each.kind == kind)
         return json.loads(re.search(r'add ("[^"]*") to `accept`', hint)[1])
 
     def send_wal(self, size: int = 100) -> int:

@@ -15,12 +15,13 @@ from threefold.health.checks import store_files
 from threefold.health.checks.on_request import Checked, run_all, verdict
 from threefold.health.requirements.applications import NO_FILES
 from threefold.health.rules.health_settings import setup_of
-from threefold.health.rules.judgement import Setup, with_users_commands
+from threefold.health.rules.judgement import Setup
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.remedy import commands_of
 from threefold.kernel.output.words import plural, together
 from threefold.protect.components import open_parts
+from threefold.protect.reports.stored_findings import finding_record
 
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _LEVELS: Final = {Severity.OK: "fine", Severity.NOTE: "fine", Severity.CRITICAL: "failed"}  # any other: "warning"
@@ -51,22 +52,23 @@ async def check(given: CheckOptions) -> None:
         names = ", ".join(finding.subject for finding in failed)
         raise Refused(
             f"{verdict(checked)}; failed checks: {names}",
-            hint=f"follow the instruction below each ✗{view.RUN_AGAIN}",
+            hint="follow the instruction below each ✗, then run `threefold check` again",
         )
 
 
 def _as_typed(finding: Finding, setup: Setup) -> Finding:
     """Name the command with which this user starts a server that commits wait for."""
-    if finding.kind != "standby-absent":
+    commands = commands_of(finding.remedy)
+    if finding.kind != "standby-absent" or [each.verb for each in commands] not in (["protect"], ["files run"]):
         return finding
-    return with_users_commands(replace(finding, remedy=finding.remedy.removeprefix("-- shell: ")), setup)
+    return replace(finding, remedy=setup.for_user(commands[0]))
 
 
 def _as_shown(checked: Checked) -> Finding:
     """Give a finding its label, and turn an accepted one into a note."""
     finding = replace(checked.finding, subject=checked.finding.subject or checked.finding.kind)
     if checked.accepted:
-        return replace(finding, severity=Severity.NOTE, cause=f"accepted: {finding.cause}", remedy="")
+        return replace(finding.extended("accepted: "), severity=Severity.NOTE, remedy="")
     return finding
 
 
@@ -76,7 +78,7 @@ def _as_json(checked: Checked) -> dict[str, object]:
         "name": shown.subject,
         "level": _LEVELS.get(shown.severity, "warning"),
         "detail": shown.text,
-        **json_fields(checked.finding),
+        **finding_record(checked.finding),
         "required": checked.required,
         "accepted": checked.accepted,
     }

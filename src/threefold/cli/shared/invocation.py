@@ -18,7 +18,8 @@ from threefold.cli.shared.find_settings import find_settings
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.installation import in_image, manual_folder
-from threefold.kernel.output.hints import Shell, as_typed, with_manual_in
+from threefold.kernel.output.hints import Shell, spelled
+from threefold.kernel.output.remedy import FreeText
 from threefold.kernel.output.user_shell import calling_shell, naming_settings, program_for_sudo
 
 
@@ -49,11 +50,16 @@ def use_settings(config: Path, system: str | None = None) -> None:
 
 
 def for_shell(text: str) -> str:
-    """Complete the commands in ``text``, and its pages of the manual, for the shell that has called this command."""
+    """Search a message for commands and pages of the manual, and complete them for the calling shell."""
+    return remedy_for_shell(FreeText(text))
+
+
+def remedy_for_shell(remedy: str) -> str:
+    """Spell a remedy for the shell that has called this command."""
     current = _CURRENT.get()
     if current is None:
-        return text
-    return with_manual_in(str(manual_folder()), as_typed(text, _shell(current)))
+        return remedy
+    return spelled(remedy, replace(_shell(current), manual=str(manual_folder())))
 
 
 def program_as_typed() -> str:

@@ -22,13 +22,14 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from threefold.cli.shared.invocation import for_shell
+from threefold.cli.shared.invocation import remedy_for_shell
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.json_value import json_value
 from threefold.kernel.output.notes import Detail, StoreAway, kind_fields
 from threefold.kernel.output.progress import NoProgress, Progress
+from threefold.kernel.output.remedy import Command, FreeText, Remedy, parts_of
 from threefold.kernel.report import log_event
 
 if TYPE_CHECKING:
@@ -39,9 +40,26 @@ _PROTECT: Final = "`threefold protect`"
 STARTER: Final[ContextVar[Callable[[], str]]] = ContextVar("starter", default=str)
 
 
+class Finished(str):
+    """A line that is printed as it is: a finding's text, or its remedy after `remedy_for_user`.
+
+    It has names from the user's system, in which no command must be searched.
+    """
+
+    __slots__ = ()
+
+
 def for_user(text: str) -> str:
     """Adapt the commands in a message, so that they work as this user types them. Call it before wrapping the text."""
-    return for_shell(_naming_starter(text))
+    if isinstance(text, Finished):
+        return text
+    return remedy_for_user(text if isinstance(text, Command | Remedy) else FreeText(text))
+
+
+def remedy_for_user(remedy: str) -> str:
+    """Spell a finding's remedy for this user. Only a part that is the hint of an error is searched for commands."""
+    parts = (FreeText(_naming_starter(each)) if isinstance(each, FreeText) else each for each in parts_of(remedy))
+    return str(remedy_for_shell(Remedy(*parts)))
 
 
 def _naming_starter(text: str) -> str:

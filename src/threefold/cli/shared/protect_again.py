@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import shlex
 from contextlib import suppress
 from pathlib import Path
 
 from threefold.kernel import local_files
-from threefold.settings.home import admin_option
+from threefold.kernel.output.remedy import Command
+from threefold.settings.home import superuser_of
 
 
 def note_services(folder: Path, *, were_removed: bool) -> None:
@@ -20,8 +20,9 @@ def note_services(folder: Path, *, were_removed: bool) -> None:
             (folder / local_files.HAD_SERVICES).unlink()
 
 
-def protect_again(folder: Path, *, is_managed: bool = False) -> str:
+def protect_again(folder: Path, *, is_managed: bool = False) -> Command:
     """Return the command that undoes the last release. With a manager such as Patroni, --admin sets no wait."""
-    admin = "" if is_managed else f" {admin_option(folder)}"
-    service = " --service" if os.path.lexists(folder / local_files.HAD_SERVICES) else ""
-    return f"threefold up {shlex.quote(str(folder))}{admin}{service}"
+    options = [] if is_managed else ["--admin", superuser_of(folder)]
+    if os.path.lexists(folder / local_files.HAD_SERVICES):
+        options.append("--service")
+    return Command("up", folder, *options)

@@ -7,10 +7,10 @@ from shlex import quote
 from rich.console import RenderableType
 from rich.markup import escape
 
+from threefold.cli.shared.output import Finished, remedy_for_user
 from threefold.cli.shared.terminal_format import table
-from threefold.cli.status.files import coloured
-from threefold.cli.status.view import indented
-from threefold.health.rules.cause_words import plain
+from threefold.cli.status.files import coloured, indented
+from threefold.cli.status.summary import plain_way_out
 from threefold.health.rules.protection import GRAVEST
 from threefold.health.status.status_words import systems_summary
 from threefold.health.status.system_status import ProtectionStatus
@@ -36,11 +36,10 @@ def systems_lines(rows: list[ProtectionStatus], *, verbose: bool = False) -> lis
         )
     without = sum(bool(row.stores) and not row.files for row in rows)
     note = [f"Files outside the database are not protected in {plural(without, 'system')}."] if without else []
-    reasons = _reasons(rows) if verbose else map(plain, _reasons(rows))
-    return [shown, *reasons, *note, summary]
+    return [shown, *_reasons(rows, verbose=verbose), *note, summary]
 
 
-def _reasons(rows: list[ProtectionStatus]) -> list[str]:
+def _reasons(rows: list[ProtectionStatus], *, verbose: bool) -> list[str]:
     """The worst reason of each system and all its serious ones, once for all systems that have it."""
     systems: dict[tuple[str, str], list[str]] = {}
     for row in rows:
@@ -48,14 +47,14 @@ def _reasons(rows: list[ProtectionStatus]) -> list[str]:
         serious = [each for each in reasons if each.severity is not Severity.WARNING] or reasons[:1]
         shown = [*serious, *(each for each in reasons if each in row.acceptable and each not in serious)]
         if row.assessment.way_out:
-            shown.append(
-                Finding("commit-wait", Severity.CRITICAL, "commits wait for Threefold", row.assessment.way_out)
-            )
+            way_out = row.assessment.way_out if verbose else plain_way_out(row.assessment)
+            shown.append(Finding("commit-wait", Severity.CRITICAL, "commits wait for Threefold", way_out))
         for reason in shown:
-            systems.setdefault((reason.text, reason.remedy), []).append(row.system)
-    lines = []
+            text = reason.text if verbose else reason.plain.text
+            systems.setdefault((text, reason.remedy), []).append(row.system)
+    lines: list[str] = []
     for (text, hint), names in systems.items():
         who = ", ".join(names) if len(names) <= 3 else f"{names[0]} and {len(names) - 1} more"
-        lines.append(f"[bold]{escape(who)}[/]: {escape(text)}")
-        lines += [f"  hint: {indented(hint)}"] if hint else []
+        lines.append(Finished(f"[bold]{escape(who)}[/]: {escape(text)}"))
+        lines += [Finished(f"  hint: {indented(remedy_for_user(hint))}")] if hint else []
     return [*lines, f"For details: threefold status --system {escape(quote(rows[0].system))}", ""] if lines else []

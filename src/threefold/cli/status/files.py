@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from rich.console import RenderableType
 from rich.markup import escape
 
+from threefold.cli.shared.output import Finished, remedy_for_user
 from threefold.cli.shared.terminal_format import table
 from threefold.health.requirements.applications import NO_FILES, without_files
 from threefold.health.rules.protection import Protection
@@ -26,21 +27,29 @@ COLOURS: Final = {
 }
 
 
-def gap_lines(status: ProtectionStatus, reword: Callable[[str], str] = str) -> list[str]:
+def hint_lines(remedy: str) -> list[str]:
+    """Show the remedy of a finding below it, if it has one."""
+    return [Finished(f"  [bold]hint:[/] {indented(remedy_for_user(remedy))}")] if remedy else []
+
+
+def indented(hint: str) -> str:
+    """A hint as markup, with its further lines below the first."""
+    return escape(hint).replace("\n", "\n" + " " * len("  hint: "))
+
+
+def gap_lines(status: ProtectionStatus) -> list[str]:
     """Name what is not protected although it changes no state, and the notes with their remedies."""
     in_state = {each.subject for each in status.left_out if each.kind == DATABASE}
-    others = [each for each in status.applications if each.database not in in_state]
-    warnings = [
-        line
-        for each in map(without_files, others)
-        for line in (f"[yellow]{escape(each.text)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
-    ]
-    remedies = {each.text: each.remedy for each in status.notes}
-    lines = warnings if warnings or status.files else [NO_FILES]
-    for remark in files_remarks(status):
-        lines.append(escape(reword(remark)))
-        if remedy := remedies.get(remark):
-            lines.append(f"  [bold]hint:[/] {escape(reword(remedy))}")
+    lines: list[str] = []
+    for gap in (without_files(each) for each in status.applications if each.database not in in_state):
+        lines += [Finished(f"[yellow]{escape(gap.text)}[/]"), *hint_lines(gap.remedy)]
+    if not lines and not status.files:
+        lines.append(NO_FILES)
+
+    lines += map(escape, files_remarks(replace(status, accepted=(), notes=())))
+    lines += [Finished(escape(f"{each.id}, accepted: {each.text}")) for each in status.accepted]
+    for note in status.notes:
+        lines += [Finished(escape(note.text)), *hint_lines(note.remedy)]
     return lines
 
 

@@ -10,7 +10,7 @@ from threefold.health.rules.causes import Event, events_of
 from threefold.health.status.conclusion import is_elsewhere
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.host.up.up_lock import is_free
-from threefold.kernel.output.finding import Finding, Origin, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.settings.deployment import Runner
 from threefold.settings.deployment_reader import deployment_of, ownership_of
 from threefold.settings.sections.sections import Settings
@@ -19,7 +19,7 @@ from threefold.settings.sections.sections import Settings
 def with_release_as_cause(status: ProtectionStatus, settings: Settings, *, stores_stopped: bool) -> ProtectionStatus:
     """Replace the reasons that a release explains by one. ``stores_stopped``: the stores have ended with `up`."""
     events = events_of(status.assessment.reasons)
-    stop = next((each.cause for each in events if each.cause.text.startswith(Phrase.STOPPED)), None)
+    stop = next((each.cause for each in events if Trait.STOPPED in each.cause.traits), None)
     is_released = (stop or stores_stopped) and any(each.origin is Origin.SETTING for each in events)
     if not is_released or not _up_restores(status, settings):
         return status

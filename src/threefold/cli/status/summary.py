@@ -6,20 +6,19 @@ cause is named once. view.py has the details for ``--verbose``.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
-from shlex import quote
 from typing import Final
 
 from rich.console import RenderableType
 from rich.markup import escape
 
+from threefold.cli.shared.output import Finished
 from threefold.cli.status import view
-from threefold.cli.status.files import COLOURS, gap_lines
-from threefold.health.rules.cause_words import plain, what_happened, with_one_restart
-from threefold.health.rules.causes import ERASED, Event, events_of
-from threefold.health.rules.protection import Assessment
+from threefold.cli.status.files import COLOURS, gap_lines, hint_lines
+from threefold.health.rules.causes import Event, events_of, what_happened, with_one_restart
+from threefold.health.rules.protection import Assessment, says_more
 from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import long_log, unsized_sets
 from threefold.health.status.status_lines import LineScope, StatusLine, Tone
@@ -28,16 +27,19 @@ from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.output.notes import Doubt, StoreAway
-from threefold.kernel.output.words import moment, sentence
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command, Remedy, steps_of
+from threefold.kernel.output.words import exact_duration, moment, sentence
 from threefold.postgres.host_choice import HostRole
 from threefold.protect.primary.commit_wait import WAIT
+from threefold.protect.reports.check_results import ERASED
 from threefold.protect.reports.survival import Survival
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import about
 
 # Findings that belong to an outage, and still have a reason or a remedy of their own.
 ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})
-_ENDS_WITHIN_A_MINUTE: Final = re.compile(r"has waited for (\d+ s|1 min)$")
+_TIME_TO_TYPE_S: Final = 60.0
 
 
 def protection_lines(
@@ -54,15 +56,16 @@ def protection_lines(
         events = tuple(each for each in events if each.origin not in explained)
     lines = [] if events else [view.headline(status)]
     for event in map(with_one_restart, events):
-        cause, remedy = _cause(event, assessment), _remedy(event)
+        cause = _cause(event, assessment)
+        remedy = _remedy(event)
         if stopped_folder is not None and event.origin is Origin.STORES:
             cause = "`threefold up` is not running, so its stores do not answer"
-            remedy = f"threefold up {quote(str(stopped_folder))}"
+            remedy = Command("up", stopped_folder)
         since = status_words.since(event.cause, status.at)
         lines.append(_further_cause(cause, since) if lines else _headline(status, cause, since))
-        lines += [*_store_reasons(event, status), *_hint(remedy)]
+        lines += [*_store_reasons(event, status), *hint_lines(remedy)]
         for finding in _own_faults(event):
-            lines += [_further_cause(plain(finding.text)), *_hint(finding.remedy)]
+            lines += [_further_cause(finding.plain.text), *hint_lines(finding.remedy)]
     lines += _way_out(assessment)
     if not status.standing.reasons:  # otherwise the facts in the stores are those of another server
         lines += [*view.acceptance_lines(status), *view.fork_lines(status)]
@@ -78,10 +81,10 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
     if status.standing.reasons:
         return []
     origins = {event.origin for event in events_of(status.assessment.reasons)}
-    lines: list[RenderableType] = [escape(plain(loss_sentence(whole, _doubts(whole, notes))))]
+    lines: list[RenderableType] = [escape(loss_sentence(whole, _doubts(whole, notes)))]
     lines += [] if recovery_would_fail(status) else _time_lines(whole.outlook)
-    lines += gap_lines(status, plain)
-    lines += [escape(plain(each)) for each in dict.fromkeys(notes) if not _is_said(each, status)]
+    lines += gap_lines(_in_plain_words(status))
+    lines += [escape(plain_terms(each)) for each in dict.fromkeys(notes) if not _is_said(each, status)]
     is_erased = any(each.id == ERASED for each in status.assessment.reasons)
     scope = LineScope(
         is_brief=True,
@@ -103,46 +106,52 @@ def site_notes(at_site: Finding | None) -> list[str]:
 
 def attack_lines(survival: Survival | None) -> list[str]:
     """Say how many stores would keep their copies against this site's keys, and what to do if they are too few."""
-    return [escape(survival.text), *_hint(survival.finding().remedy)] if survival else []
+    return [escape(survival.text), *hint_lines(survival.finding().remedy)] if survival else []
+
+
+def _in_plain_words(status: ProtectionStatus) -> ProtectionStatus:
+    """Give the findings that change no state a newcomer's words."""
+    accepted = tuple(each.plain for each in status.accepted)
+    return replace(status, accepted=accepted, notes=tuple(each.plain for each in status.notes))
 
 
 def _doubts(whole: SystemStatus, notes: Sequence[str]) -> list[str]:
     """List the stores' own reasons why commits may be missing, also for a caller that has kept no notes."""
     extent = None if isinstance(whole.points, ThreefoldError) else whole.points.extent
     every = [*notes, *(extent.notes if extent else ())]
-    return list(dict.fromkeys(each.reason or each for each in every if isinstance(each, Doubt)))
+    return list(dict.fromkeys(plain_terms(each.reason or each) for each in every if isinstance(each, Doubt)))
 
 
 def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
     """Say what users notice, the state, and its first cause."""
-    first, assessment = status_words.headline(status), status.assessment
-    alarm = "Work goes on unprotected" if assessment.goes_on else first.alarm
-    assurance = first.text.removesuffix(assessment.reasons[0].text)
-    state = f"[{COLOURS[first.tone]}]{first.state}[/]" + (f" since {since}" if since else "")
-    line = f"{view.title(status)}: {state}: {escape(assurance + cause)}"
-    return f"[bold red]{alarm}.[/] {line}" if alarm else line
+    first = status_words.headline(status)
+    state = f"[{COLOURS[first.tone]}]{first.state}[/]"
+    if since:
+        state += f" since {since}"
+    line = f"{view.title(status)}: {state}: {escape(status_words.assurance(status) + cause)}"
+
+    alarm = first.alarm
+    if not alarm and status.assessment.goes_on:
+        alarm = "Work goes on unprotected"
+    return Finished(f"[bold red]{alarm}.[/] {line}" if alarm else line)
 
 
 def _cause(event: Event, assessment: Assessment) -> str:
     """Say what has happened, and that commits wait unless the headline's alarm does."""
     if spool := next((each for each in event.findings if each.kind == "spool"), None):
-        return plain(spool.text)
+        return spool.plain.text
     has_alarm = assessment.nobody_can_save or assessment.goes_on
-    if not has_alarm and any(each.text.startswith(WAIT) for each in event.findings):
-        return WAIT + what_happened(event).removeprefix(WAIT)
+    if event.is_outage and not has_alarm and any(each.blocks_commits for each in event.findings):
+        return WAIT + what_happened(event)
     return what_happened(event)
 
 
 def _further_cause(cause: str, since: str = "") -> str:
-    return escape(f"- {cause}, since {since}" if since else f"- {cause}")
+    return Finished(escape(f"- {cause}, since {since}" if since else f"- {cause}"))
 
 
 def _remedy(event: Event) -> str:
     return next((each.remedy for each in event.findings if each.remedy), "")
-
-
-def _hint(remedy: str) -> list[str]:
-    return [f"  [bold]hint:[/] {view.indented(plain(remedy))}"] if remedy else []
 
 
 def _own_faults(event: Event) -> Iterator[Finding]:
@@ -157,19 +166,27 @@ def _own_faults(event: Event) -> Iterator[Finding]:
 
 def _store_reasons(event: Event, status: ProtectionStatus) -> list[str]:
     """Say why the stores of an outage fail, where more is known than that they cannot be reached."""
-    if event.cause.id == ERASED:
+    if event.origin is not Origin.STORES or event.cause.id == ERASED:
         return []
-    failed = [each for each in status.stores if each.reason and not each.counts and event.origin is Origin.STORES]
-    reasons = (each.reason if each.name in each.reason else f"{each.name}: {each.reason}" for each in failed)
-    return [f"  {escape(plain(each))}" for each in reasons if not each.endswith("cannot be reached")]
+    failed = [each for each in status.stores if not each.counts and says_more(each.name, each.reason)]
+    errors = (each.reason if each.name in each.reason else f"{each.name}: {each.reason}" for each in failed)
+    return [f"  {escape(plain_terms(each))}" for each in errors]
+
+
+def plain_way_out(assessment: Assessment) -> str:
+    """Return the way out in a newcomer's words."""
+    if assessment.goes_on_after_s is None:
+        return assessment.way_out
+    by_itself = f"work goes on unprotected when a commit has waited for {exact_duration(assessment.goes_on_after_s)}"
+    return Remedy.of_steps(by_itself, *steps_of(assessment.way_out)[1:])
 
 
 def _way_out(assessment: Assessment) -> list[str]:
     """Say how work can go on. If it does so sooner than a person can type, the command for that is left out."""
-    ways = assessment.way_out.splitlines()
-    if ways and _ENDS_WITHIN_A_MINUTE.search(ways[0]):
-        ways = [ways[0], ways[-1]]
-    return [f"  [bold]way out:[/] {escape(plain(each))}" for each in ways]
+    steps = steps_of(plain_way_out(assessment))
+    if assessment.goes_on_after_s is not None and assessment.goes_on_after_s <= _TIME_TO_TYPE_S:
+        steps = [steps[0], steps[-1]]
+    return [view.way_out_line(each) for each in steps]
 
 
 def _is_said(note: str, status: ProtectionStatus) -> bool:

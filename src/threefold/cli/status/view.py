@@ -11,8 +11,9 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
+from threefold.cli.shared.output import Finished, remedy_for_user
 from threefold.cli.shared.terminal_format import facts_table, table
-from threefold.cli.status.files import COLOURS, files_lines
+from threefold.cli.status.files import COLOURS, files_lines, hint_lines, indented
 from threefold.features.registered import FEATURES
 from threefold.health.rules.protection import Assessment, LeaderSeen, StoreSeen
 from threefold.health.status import status_words
@@ -20,7 +21,8 @@ from threefold.health.status.recovery_outlook import LONG_LOG_HINT, basis, long_
 from threefold.health.status.status_lines import LineScope, StatusLine, StatusTable, Tone
 from threefold.health.status.status_words import open_fork_text
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
-from threefold.kernel.output.finding import Severity
+from threefold.kernel.output.finding import Severity, Trait
+from threefold.kernel.output.remedy import steps_of
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostRole, HostState
 from threefold.protect.reports.leader_beacon import LeaderStatus
@@ -121,30 +123,29 @@ def headline(status: ProtectionStatus) -> str:
     first = status_words.headline(status)
     since = f" since {first.since}" if first.since else ""
     alarm = f"[bold red]{first.alarm}.[/] " if first.alarm else ""
-    return f"{alarm}{title(status)}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
+    return Finished(f"{alarm}{title(status)}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}")
 
 
 def _reasons(assessment: Assessment, now: datetime) -> list[str]:
     """The other reasons, and the hints for all of them."""
-    lines = []
+    lines: list[str] = []
     for index, reason in enumerate(assessment.reasons):
-        if index:
-            lines.append(f"  {escape(status_words.with_start(reason, now))}")
-        if reason.remedy:
-            lines.append(f"  [bold]hint:[/] {indented(reason.remedy)}")
-    lines += [f"  [bold]way out:[/] {escape(each)}" for each in assessment.way_out.splitlines()]
+        if index:  # the headline has the first
+            lines.append(Finished(f"  {escape(status_words.with_start(reason, now))}"))
+        lines += hint_lines(reason.remedy)
+    lines += map(way_out_line, steps_of(assessment.way_out))
     return list(dict.fromkeys(lines))
+
+
+def way_out_line(step: str) -> str:
+    return Finished(f"  [bold]way out:[/] {escape(remedy_for_user(step))}")
 
 
 def acceptance_lines(status: ProtectionStatus) -> list[str]:
     """Name the ids of the warnings that can be accepted, unless their hints say how."""
-    ids = [each.id for each in status.acceptable if each.severity is Severity.WARNING and "`accept`" not in each.remedy]
-    return [escape(f"  to accept a warning, add its id to `accept` in [system]: {', '.join(ids)}")] if ids else []
-
-
-def indented(hint: str) -> str:
-    """A hint as markup, with its further lines below the first."""
-    return escape(hint).replace("\n", "\n" + " " * len("  hint: "))
+    warnings = [each for each in status.acceptable if each.severity is Severity.WARNING]
+    ids = ", ".join(each.id for each in warnings if Trait.NAMES_ACCEPT not in each.traits)
+    return [Finished(escape(f"  to accept a warning, add its id to `accept` in [system]: {ids}"))] if ids else []
 
 
 def host_lines(hosts: Sequence[HostState]) -> list[str]:

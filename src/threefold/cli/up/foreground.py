@@ -12,7 +12,7 @@ from rich.markup import escape
 
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.output import Output
+from threefold.cli.shared.output import Finished, Output, for_user
 from threefold.cli.up.console import UpConsole
 from threefold.cli.up.log_printer import LogPrinter, append_to_log
 from threefold.cli.up.news import News
@@ -23,7 +23,6 @@ from threefold.cli.up.shrink import Shrinker
 from threefold.cli.up.start_report import CheckFindings, existing_report, own_report, quoted, stores_report
 from threefold.cli.up.stopped import stop_report
 from threefold.features.registered import FEATURES
-from threefold.health.rules.cause_words import plain
 from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
 from threefold.host.init.existing_primary import ExistingPrimary
@@ -38,6 +37,7 @@ from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
+from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
@@ -149,13 +149,14 @@ class UpTerminal:
     def _warn(self, text: str) -> None:
         """Print a plain warning. Only the terminal reads markup."""
         is_rendered = not (self._output.as_json or self._output.as_log)
-        self._output.warn(escape(text) if is_rendered else text)
+        typed = for_user(text)
+        self._output.warn(Finished(escape(typed) if is_rendered else typed))
 
     def note_of_recovery(self, text: str) -> None:
         if self._output.shows_details:
             self._output.note(text)
         elif self._output.is_news(text):
-            self._output.note(plain(str(text)))
+            self._output.note(plain_terms(str(text)))
 
     def add_findings(self, findings: Sequence[Mapping[str, Any]], *, refuses: bool) -> None:
         self._findings.add(findings, refuses=refuses)

@@ -11,8 +11,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.health.rules.cause_words import plain
+from threefold.health.rules.protection import says_more
 from threefold.kernel.output import state_events
+from threefold.kernel.output.plain_terms import plain_terms
 
 _RECORD: Final = re.compile(r"(?P<time>\S+) \[(?P<level>\w+)\] (?P<event>.*?)(?P<fields>(?: \w+=.*)?)")
 _FIELD: Final = re.compile(r""" (\w+)=('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|\S*)""")
@@ -58,7 +59,7 @@ class News:
         event, fields = record["event"], _fields(record["fields"])
         if event in state_events.ALL:  # a second site's agent logs the same ones
             change = self._change_of_state(event, fields) if process == "protect" else None
-            return NewsLine(f"{record['time']} {plain(change.text)}", change.is_fault) if change else None
+            return NewsLine(f"{record['time']} {change.text}", change.is_fault) if change else None
         ends_process = "exit_code" in fields  # the supervisor reports that
         if record["level"] in {"debug", "info"} or ends_process:
             return None
@@ -71,7 +72,8 @@ class News:
         if event == state_events.ERASED:
             return NewsLine(f"{reason}\nhint: {fields.get('hint', '')}")
         if event == state_events.STORE_FAILED:
-            return NewsLine(f"store {store} is unavailable ({reason})")
+            why = f" ({plain_terms(reason)})" if says_more(store, reason) else ""
+            return NewsLine(f"store {store} is unavailable{why}")
         if event == state_events.STORE_RETURNED:
             return NewsLine(f"store {store} is available again", is_fault=False)
         if event == state_events.NOT_YET and self._has_worked and not self._in_outage:  # the server was restarted
@@ -99,7 +101,7 @@ class News:
         if is_known or text in self._said_at:
             return None
         self._said_at[text] = now
-        return NewsLine(plain(text))
+        return NewsLine(plain_terms(text))
 
 
 def _first_sentence(warning: str) -> str:

@@ -15,12 +15,11 @@ from typing import Any
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli.shared.output import Output
+from threefold.cli.shared.output import Finished, Output, remedy_for_user
 from threefold.cli.status import summary, view
 from threefold.cli.up.console import ConsoleAccess
 from threefold.features.registered import FEATURES
 from threefold.health.checks.survival import NO_LOCK
-from threefold.health.rules.cause_words import plain
 from threefold.health.status.json_form import status_json
 from threefold.health.status.outside_watch import has_connected_site
 from threefold.health.status.status_lines import SetupItem
@@ -34,6 +33,7 @@ from threefold.host.up.stack import Stack
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output import words
+from threefold.protect.reports.stored_findings import finding_from
 from threefold.protect.reports.survival import DELETABLE
 from threefold.settings.home import Home, admin_option
 
@@ -276,5 +276,7 @@ class CheckFindings:
                 self._warn(each)
 
     def _warn(self, found: Found) -> None:
-        text = "\n  ".join([f"{found['name']}: {found['detail']}", *found["remedy"].splitlines()])
-        self._output.warn(text if self._output.shows_details else escape(plain(text)))
+        finding = finding_from(found)
+        shown = finding if self._output.shows_details else finding.plain
+        text = "\n  ".join([f"{found['name']}: {shown.text}", *remedy_for_user(shown.remedy).splitlines()])
+        self._output.warn(Finished(text if self._output.shows_details else escape(text)))

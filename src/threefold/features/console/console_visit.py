@@ -17,7 +17,7 @@ from threefold.features.console.console_state import RunningConsole
 from threefold.features.console.console_words import TERMS
 from threefold.features.console.shown_systems import ShownSystem
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.kernel.output.hints import Shell, as_typed
+from threefold.kernel.output.hints import Shell, as_typed, spelled
 from threefold.kernel.output.user_shell import any_shell
 from threefold.kernel.output.words import duration, size
 from threefold.ui.web import assets
@@ -25,7 +25,12 @@ from threefold.ui.web.undo.job_view import message_parts
 
 SYSTEM: Final = "/s/{system}"
 TEMPLATES: Final = assets.environment(
-    Path(__file__).parent / "templates", duration=duration, size=size, message_parts=message_parts, as_typed=as_typed
+    Path(__file__).parent / "templates",
+    duration=duration,
+    size=size,
+    message_parts=message_parts,
+    as_typed=as_typed,
+    spelled=spelled,
 )
 TEMPLATES.globals["shell"] = Shell()
 

@@ -11,11 +11,10 @@ from typing import Final
 
 from threefold.features.drill.drill_health import DrillStatus, drill_faults
 from threefold.features.failover import failover_health
-from threefold.health.rules.cause_words import what_happened
-from threefold.health.rules.causes import Event, events_of
+from threefold.health.rules.causes import Event, events_of, what_happened
 from threefold.health.status.system_status import ProtectionStatus, Sites
-from threefold.kernel.output.finding import Finding, Origin
-from threefold.protect.primary.commit_wait import GOES_ON
+from threefold.kernel.output.finding import Finding, Origin, Trait
+from threefold.kernel.output.remedy import Command
 from threefold.protect.sites.agent_beacon import SiteAgentStatus
 from threefold.storage.quorum.constants import QUORUM
 
@@ -26,14 +25,14 @@ def with_cause_first(status: ProtectionStatus) -> ProtectionStatus:
     """Put the causes before their consequences. That work goes on unprotected stays first, with its cause next."""
     events = events_of(status.assessment.reasons)
     reasons = dict.fromkeys([*map(_cause_of, events), *status.assessment.reasons])
-    ordered = sorted(reasons, key=lambda each: each.text != GOES_ON)
+    ordered = sorted(reasons, key=lambda each: Trait.GOES_ON not in each.traits)
     return replace(status, assessment=replace(status.assessment, reasons=tuple(ordered)))
 
 
 def _cause_of(event: Event) -> Finding:
     """Return the event's cause. The finding of one store does not say that several have failed."""
     if event.origin is Origin.STORES and event.cause.kind == "store":
-        return replace(event.cause, id="stores", cause=what_happened(event))
+        return replace(event.cause, id="stores", cause=what_happened(event), plain_cause="")
     return event.cause
 
 
@@ -79,7 +78,7 @@ STORES: Final = OfferedAction("See the stores", "/stores")
 SNAPSHOT: Final = OfferedAction("Take a snapshot", "/actions/snapshot")
 DRILL: Final = OfferedAction("Run a drill", "/actions/drill")
 COPY: Final = OfferedAction("Recover a copy", "/points")
-_OF_HINT: Final = {"threefold store status": STORES, "threefold snapshot": SNAPSHOT}
+_OF_HINT: Final[dict[str, OfferedAction]] = {Command("store status"): STORES, Command("snapshot"): SNAPSHOT}
 
 
 def offers_for(status: ProtectionStatus, *, guard_allowed: bool) -> Offers:

@@ -22,6 +22,7 @@ from threefold.health.monitor.faults import of_job_age
 from threefold.health.status.status_lines import LineScope, SetupItem, StatusLine, Tone
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.reports.check_results import Check, FindingKind, InStatus
 from threefold.recover.estimate.estimate import Rates
 from threefold.settings.sections.sections import Settings
@@ -206,13 +207,13 @@ def _are_used(drills: DrillEvidence, schedule: DrillSchedule) -> bool:
 def _findings(drills: DrillEvidence, schedule: DrillSchedule, now: datetime) -> list[Finding]:
     """Return the findings that say whether the newest drill has failed, and whether one is overdue."""
     limit_s = schedule.max_age_s(drills.proven_at, now)
-    return [*_of_failed_drill(drills), of_job_age("drill", drills.age_s(now), limit_s, "threefold drill run")]
+    return [*_of_failed_drill(drills), of_job_age("drill", drills.age_s(now), limit_s, Command("drill run"))]
 
 
 def _of_failed_drill(drills: DrillEvidence) -> Iterator[Finding]:
     """The fault lasts until a drill passes."""
     if failed := drills.history.failed:
         text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
-        yield Finding("drill-failed", Severity.WARNING, text, "correct the cause, then: threefold drill run")
+        yield Finding("drill-failed", Severity.WARNING, text, Remedy("correct the cause, then: ", Command("drill run")))
     elif drills.history.passed:
         yield Finding("drill-failed", Severity.OK, "the newest drill passed")

@@ -9,6 +9,7 @@ from threefold.health.health_feature import HealthFeature
 from threefold.health.monitor.leader_watch import LeaderWatch, LedSite, Watched
 from threefold.health.rules.protection import state_of
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command
 from threefold.protect.components import site_dsn
 from threefold.settings.sections.sections import Settings
 
@@ -48,7 +49,7 @@ class CopyWatch(LeaderWatch):
             return Finding(_FAULT, Severity.OK, "the copy of the managed database has no fault any more")
         worst = faults[0]
         cause = f"managed database: {worst.text}"
-        remedy = worst.remedy or "threefold source status"
+        remedy = worst.remedy or Command("source status")
         # A single measurement may fall into an ordinary migration.
         return Finding(_FAULT, worst.severity, cause, remedy, min_delay_s=2 * self.interval_s)
 

@@ -6,7 +6,6 @@ told, so any process can continue. All that interrupts the protection at one tim
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -16,21 +15,20 @@ from threefold.health.alerts.event_words import CAUSE, Account
 from threefold.health.alerts.fault_log import EVENT, FaultEntry, FaultLog, Stage, Telling
 from threefold.health.monitor.fault_times import OUTAGE, FaultTimes
 from threefold.health.monitor.guard_faults import UNLIMITED
-from threefold.health.rules.cause_words import plain
 from threefold.health.rules.causes import Event, events_of, interrupts, is_full_disk, subject_of
 from threefold.health.rules.judgement import Setup
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 
 _DAY_S: Final = 86400.0
 _WORSE_S: Final = 30.0  # while the processes reconnect, other causes appear for moments
 _OUTLASTS_S: Final = 120.0  # the time that the consequences get to end after their cause
 _WARNING_REMINDERS: Final = 7  # a warning is repeated this many times more rarely
 # What is usual for a new system, and for how long. The first scrub is on the first day of a month.
-_USUAL_AT_FIRST: Final = (
-    ("^no scrub is recorded", 40 * _DAY_S),
-    ("^no drill is recorded", 7 * _DAY_S),
-    ("the first copy is not finished", _DAY_S),
-)
+_USUAL_AT_FIRST_S: Final = {
+    ("scrub", Trait.NEVER_DONE): 40 * _DAY_S,
+    ("drill", Trait.NEVER_DONE): 7 * _DAY_S,
+    ("files", Trait.FIRST_COPY): _DAY_S,
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,7 +168,7 @@ class _Decision:
     def _members(self) -> dict[str, str]:
         """Return the text of each lasting fault that belongs to the outage now."""
         explained = self._explained() | {each.id for each in self._lasting_outage}
-        return {fault: plain(each.text) for fault, each in self._lasting.items() if fault in explained}
+        return {fault: each.plain.text for fault, each in self._lasting.items() if fault in explained}
 
     def _explained(self) -> set[str]:
         """Return the ids of the faults that a message about the present outage covers."""
@@ -192,7 +190,7 @@ class _Decision:
         subject = subject_of(event.cause)
         told = self._told.get(subject)
         account = event_words.of_fault(event)
-        members = {each.id: plain(each.text) for each in event.findings}
+        members = {each.id: each.plain.text for each in event.findings}
         if told is None:
             yield self._step(subject, event.cause, "began", account, members)
         elif not account.points.issubset(told.telling.points):
@@ -213,10 +211,10 @@ class _Decision:
             if subject in subjects or not self._view.watches or not members.keys().isdisjoint(self._lasting):
                 continue
             ending = self._entries.get(told.telling.lead)
-            if ending is None or ending.text.endswith("no longer applies"):
+            if ending is None or Trait.UNWORDED in ending.finding.traits:
                 account = Account(f"no longer the case: {told.text}")
             else:
-                account = Account(plain(ending.text), hint=ending.hint)
+                account = Account(ending.finding.plain.text, hint=ending.finding.remedy)
             step = self._step(subject, told.finding, "over", account, members)
             own = (
                 each for each in self._entries.values() if each.fault in members or subject_of(each.finding) == subject
@@ -227,7 +225,8 @@ class _Decision:
     def _is_due(self, fault: Finding) -> bool:
         """Decide whether this process sees a lasting fault that needs an event. An earlier release has sent its own."""
         entry = self._entries[fault.id]
-        is_usual = any(re.search(sign, fault.text) and self._now - entry.since < s for sign, s in _USUAL_AT_FIRST)
+        usual_s = [_USUAL_AT_FIRST_S.get((fault.kind, trait)) for trait in fault.traits]
+        is_usual = any(self._now - entry.since < each for each in usual_s if each)
         return fault.id in self._present and entry.in_event and not is_usual
 
     def _needs_reminder(self, told: FaultEntry) -> bool:
@@ -266,5 +265,6 @@ def _causes(points: frozenset[str]) -> frozenset[str]:
 
 def _without_echo(findings: Sequence[Finding]) -> list[Finding]:
     """Leave out the fault of the protection if it only repeats that two servers are writable."""
-    texts = [each.text for each in findings if each.id == "writable-servers" and each.is_fault]
-    return [each for each in findings if each.id != "protection" or not any(text in each.text for text in texts)]
+    if not any(each.id == "writable-servers" and each.is_fault for each in findings):
+        return list(findings)
+    return [each for each in findings if each.id != "protection" or Trait.SEVERAL_PRIMARIES not in each.traits]

@@ -7,10 +7,11 @@ can continue with its own copy while the stores are unavailable.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Literal
 
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.protect.reports.stored_findings import facts_record, with_facts
 
 EVENT: Final = "event/"  # the prefix of the entries about events (event_rules.py)
 _MAX_SKEW_S: Final = 900.0
@@ -47,6 +48,7 @@ class FaultEntry:
     happened: float = 0.0  # the observed time, if ``at`` is later: for the end of an event, or after a wrong clock
     in_event: bool = False  # the grouped receivers learn of this fault through an event
     telling: Telling = Telling()
+    facts: Mapping[str, Any] | None = field(default=None, compare=False)  # of the finding; None: an earlier release's
 
     @property
     def time(self) -> float:
@@ -62,9 +64,12 @@ class FaultEntry:
     def finding(self) -> Finding:
         """Return the finding that the entry has recorded."""
         if not self.began:
-            return Finding(self.fault, Severity.OK, self.text, self.hint)
-        lesser = Severity.UNKNOWN if self.fault == "protection" else Severity.WARNING
-        return Finding(self.fault, Severity.CRITICAL if self.critical else lesser, self.text, self.hint)
+            severity = Severity.OK
+        elif self.critical:
+            severity = Severity.CRITICAL
+        else:
+            severity = Severity.UNKNOWN if self.fault == "protection" else Severity.WARNING
+        return with_facts(Finding(self.fault, severity, self.text, self.hint), self.facts)
 
 
 def entry_from(record: Mapping[str, Any]) -> FaultEntry:
@@ -105,12 +110,29 @@ class FaultLog:
         before = self.newest().get(finding.id)
         position = max(at, before.at + 0.001) if before else at
         happened = at if position - at > _MAX_SKEW_S else 0.0
-        shown = happened or position
-        since = min(before.since, shown) if before and not finding.is_fault else shown
-        fault, text, hint = finding.id, finding.text, finding.remedy
-        critical = before.critical if before and not finding.is_fault else finding.severity is Severity.CRITICAL
+
+        # An end has the start and the gravity of the fault that it ends.
+        since = happened or position
+        critical = finding.severity is Severity.CRITICAL
+        if before and not finding.is_fault:
+            since = min(before.since, since)
+            critical = before.critical
+
+        # An entry has one text for the cause and the consequence.
+        plain_text = "" if finding.plain.text == finding.text else finding.plain.text
         return FaultEntry(
-            entry_id, fault, finding.is_fault, position, since, text, hint, sender, channels, critical, happened
+            id=entry_id,
+            fault=finding.id,
+            began=finding.is_fault,
+            at=position,
+            since=since,
+            text=finding.text,
+            hint=str(finding.remedy),
+            sender=sender,
+            pending=channels,
+            critical=critical,
+            happened=happened,
+            facts=facts_record(replace(finding, plain_cause=plain_text, plain_consequence="")),
         )
 
     def delivered(self, entry: FaultEntry, channel: str) -> None:

@@ -23,9 +23,8 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.disk.file_lock import opened, try_lock
 from threefold.kernel.disk.spare_files import overwrite
 from threefold.kernel.output.finding import Finding
-from threefold.kernel.output.finding_format import json_fields
 from threefold.protect.guard.folder import GuardFolder, hand_over
-from threefold.protect.reports.check_results import from_record
+from threefold.protect.reports.stored_findings import finding_from, finding_record
 
 _RESERVED_BYTES: Final = 65536
 _RECENT_ENTRIES: Final = 20
@@ -70,7 +69,7 @@ class LocalLog:
     def show(self, faults: Sequence[Finding], since: float | None) -> None:
         """Save the faults of the present outage with its start. Without one, only the first call writes."""
         if faults or self._has_shown:
-            records = [{**json_fields(each), "since": since} for each in faults]
+            records = [{**finding_record(each), "since": since} for each in faults]
             self._write(self._seen, {"at": self._clock.now().timestamp(), "faults": records})
         self._has_shown = bool(faults)
 
@@ -80,7 +79,7 @@ class LocalLog:
             record = json.loads(self._seen.read_bytes())
             if abs(self._clock.now().timestamp() - record.pop("at")) <= _SEEN_HOLDS_S:
                 since = min((float(each["since"]) for each in record["faults"] if each.get("since")), default=inf)
-                return from_record(record)["faults"], since
+                return tuple(map(finding_from, record["faults"])), since
         return (), inf
 
     def reserve(self) -> None:

@@ -28,7 +28,7 @@ from threefold.health.monitor.fault_times import OUTAGE, FaultTimes
 from threefold.health.rules.causes import interrupts
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.hints import Shell, as_typed
+from threefold.kernel.output.hints import Shell, spelled
 from threefold.kernel.report import Report
 
 # The kinds of finding about a receiver. Only the other receivers get their alerts.
@@ -182,7 +182,7 @@ class Notifier:
             entry = self.log.next_entry(step.finding, self._clock.new_id(), now, self._sender, receivers)
             if step.until is not None and step.since <= step.until <= now:  # otherwise the clocks differ
                 entry = replace(entry, happened=step.until)
-            hint = as_typed(entry.hint, self.grouping.shell)
+            hint = spelled(step.finding.remedy, self.grouping.shell)
             self.log.merge([replace(entry, hint=hint, since=min(step.since, now), telling=step.telling)])
         return bool(steps)
 

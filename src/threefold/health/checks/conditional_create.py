@@ -43,5 +43,11 @@ def _finding(store: str, answer: CreateResult | Unknown) -> Finding:
     if answer is CreateResult.EXISTS:
         return Finding(name, Severity.OK, f"store {store} refuses a second create of an object")
     cause = f"store {store} overwrites an object instead of refusing its second create"
-    consequence = "an old DRaaS server cannot be fenced, so a take-over can lose confirmed commits"
-    return Finding(name, Severity.CRITICAL, cause, REMEDY, consequence)
+    return Finding(
+        name,
+        Severity.CRITICAL,
+        cause,
+        REMEDY,
+        consequence="an old DRaaS server cannot be fenced, so a take-over can lose confirmed commits",
+        plain_consequence="an old Threefold service cannot be locked out, so a take-over can lose confirmed commits",
+    )

@@ -12,9 +12,8 @@ from typing import Final
 
 from threefold.health.checks.context import Context
 from threefold.health.checks.store_room import REMEDY, check_stores
-from threefold.health.rules.causes import ON_OWN_DISK
 from threefold.kernel import local_files
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.words import size
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.sql import read_only_session
@@ -25,6 +24,7 @@ OWN: Final = "own-disk"
 PRIMARY: Final = "primary-disk"
 _LOW_SHARE: Final = 0.1
 _OWN_BYTES: Final = 2**30
+_FULL_BYTES: Final = 20 * 10**6  # PostgreSQL needs 16 MB for a file of WAL
 _MIN_INODES: Final = 1000
 _FOLDERS: Final = """
 SELECT CASE WHEN pg_has_role('pg_read_all_settings', 'USAGE') THEN current_setting('data_directory') END AS data,
@@ -37,9 +37,9 @@ SELECT CASE WHEN pg_has_role('pg_read_all_settings', 'USAGE') THEN current_setti
 async def check_own(context: Context) -> list[Finding]:
     """Warn if the disk with the settings, or the one with the guard's records, is almost full."""
     settings = context.settings
-    cause = await _first_shortage([settings.folder, settings.path(settings.system.guard_dir)], _OWN_BYTES)
+    found = await _first_shortage(OWN, [settings.folder, settings.path(settings.system.guard_dir)], _OWN_BYTES)
     consequence = "on a full disk, Threefold can write no logs, and drills and undo fail"
-    return [Finding(OWN, Severity.WARNING, cause, "free room there, or enlarge the disk", consequence)] if cause else []
+    return [replace(found, remedy="free room there, or enlarge the disk", consequence=consequence)] if found else []
 
 
 async def check_primary(context: Context) -> list[Finding]:
@@ -50,9 +50,9 @@ async def check_primary(context: Context) -> list[Finding]:
         return []
     data = Path(row["data"])
     folders = [data, data / "pg_wal", *(data / each for each in row["tablespaces"] if each)]
-    cause = await _first_shortage(folders, 2 * row["max_wal_bytes"], context.settings.folder)
+    found = await _first_shortage(PRIMARY, folders, 2 * row["max_wal_bytes"], context.settings.folder)
     remedy = "free room there, or enlarge the disk; never delete files in pg_wal"
-    return [Finding(PRIMARY, Severity.WARNING, cause, remedy, "PostgreSQL stops when it is full")] if cause else []
+    return [replace(found, remedy=remedy, consequence="PostgreSQL stops when it is full")] if found else []
 
 
 async def check_store_room(context: Context) -> list[Finding]:
@@ -63,12 +63,18 @@ async def check_store_room(context: Context) -> list[Finding]:
     for each in await check_stores(context.parts.stores, may_ask=not context.in_leader):
         store = stores[each.id.partition("/")[2]]
         if each.is_fault and await _is_same_disk(own / local_files.STORAGE / store.name, own):
-            findings.append(replace(each, cause=each.cause + ON_OWN_DISK))
+            findings.append(on_own_disk(each))
         elif each.remedy == REMEDY and is_sftp(config := config_of(context.settings, store)):
             findings.append(await context.kept_on_servers.with_remedy(each, config, context.parts.clock))
         else:
             findings.append(each)
     return findings
+
+
+def on_own_disk(finding: Finding) -> Finding:
+    """Say that a finding is about the disk of Threefold's folder. Its cause is then that of the finding own-disk."""
+    shared = finding.within(after=" (Threefold's folder is on that disk too)")
+    return replace(shared, traits=(*finding.traits, Trait.ON_OWN_DISK))
 
 
 async def _is_same_disk(one: Path, other: Path) -> bool:
@@ -88,7 +94,7 @@ def shortage(disk: os.statvfs_result, wanted_bytes: int) -> str:
     return ""
 
 
-async def _first_shortage(folders: list[Path], wanted_bytes: int, own: Path | None = None) -> str:
+async def _first_shortage(kind: str, folders: list[Path], wanted_bytes: int, own: Path | None = None) -> Finding | None:
     """Describe the first disk that lacks room, and say if it is also that of Threefold's folder ``own``."""
     for folder in folders:
         try:  # a network disk can hang, and must not take a thread that the protection needs
@@ -96,6 +102,8 @@ async def _first_shortage(folders: list[Path], wanted_bytes: int, own: Path | No
         except OSError:  # absent, or inside a folder that only PostgreSQL may enter
             continue
         if lack := shortage(disk, wanted_bytes):
-            shared = ON_OWN_DISK if own and await _is_same_disk(folder, own) else ""
-            return f"the disk of {folder} on {socket.gethostname()} {lack}{shared}"
-    return ""
+            is_full = disk.f_bavail * disk.f_frsize < _FULL_BYTES or (disk.f_files > 0 and disk.f_favail == 0)
+            cause = f"the disk of {folder} on {socket.gethostname()} {lack}"
+            found = Finding(kind, Severity.WARNING, cause, traits=(Trait.DISK_FULL,) if is_full else ())
+            return on_own_disk(found) if own and await _is_same_disk(folder, own) else found
+    return None

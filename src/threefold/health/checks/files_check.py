@@ -14,7 +14,7 @@ from threefold.health.requirements.files_survey import Survey
 from threefold.health.rules.files_condition import fault_id
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.protect.applications.acceptance import meaningless, quoted
 from threefold.protect.components import Components
 from threefold.protect.files.wiring.files_rows import row_source
@@ -63,6 +63,7 @@ async def _check_set(
                 Severity.OK,
                 reason or f"not checked here: these settings lack its path at {site}",
                 subject=name,
+                traits=() if files.is_bucket else (Trait.LIMIT,),
             )
         ]
     else:
@@ -78,8 +79,8 @@ async def _check_set(
             Finding(
                 fault_id(files.name, each.kind),
                 Severity.WARNING,
-                f"the agent on {agent.host} reported: {each.message}",
-                each.hint,
+                f"the agent on {agent.host} reported: {each.cause}",
+                each.remedy,
                 subject=name,
             )
             for each in status.problems

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.output.words import duration, size
 
@@ -101,15 +101,29 @@ def _of_password(outlook: PrimaryOutlook) -> Finding | None:
 def _of_slots(outlook: PrimaryOutlook, own_slot: str) -> Iterator[Finding]:
     """Yield a warning for each slot that will fill the disk, or is ours and near its limit; the largest first."""
     for slot in sorted(outlook.slots, key=lambda each: -each.retained):
-        room, keeps = outlook.room(slot), f"replication slot {slot.name} keeps {size(slot.retained)} of WAL"
-        drop = f"if no program needs it, on the primary: SELECT pg_drop_replication_slot({literal(slot.name)});"
-        hint = "let the DRaaS server catch up, or give the primary more room" if slot.name == own_slot else drop
+        room = outlook.room(slot)
         if _will_fill_disk(slot, outlook):
             left = "" if room is None else f"; {size(room)} are free{_lasting(outlook, room)}"
-            yield Finding(SLOTS, Severity.WARNING, f"{keeps}, and {Phrase.FILLS_DISK}{left}", hint)
+            warning = _kept_wal(slot, own_slot).extended(after=f", and will fill the primary's disk{left}")
+            yield replace(warning, traits=(Trait.FILLS_DISK,))
         elif slot.name == own_slot and slot.safe is not None and slot.safe < slot.retained > outlook.max_wal_bytes:
             left = f"{size(max(slot.safe, 0))}{_lasting(outlook, slot.safe)}"
-            yield Finding(SLOTS, Severity.WARNING, f"{keeps}; PostgreSQL gives it up after another {left}", hint)
+            yield _kept_wal(slot, own_slot).extended(after=f"; PostgreSQL gives it up after another {left}")
+
+
+def _kept_wal(slot: Slot, own_slot: str) -> Finding:
+    """Begin the warning about a slot: how much WAL it keeps, and how to end that."""
+    cause = f"replication slot {slot.name} keeps {size(slot.retained)} of WAL"
+    if slot.name != own_slot:
+        drop = f"if no program needs it, on the primary: SELECT pg_drop_replication_slot({literal(slot.name)});"
+        return Finding(SLOTS, Severity.WARNING, cause, drop)
+    return Finding(
+        SLOTS,
+        Severity.WARNING,
+        cause,
+        "let Threefold catch up, or give the primary more room",
+        plain_cause=f"PostgreSQL keeps {size(slot.retained)} of WAL for Threefold",
+    )
 
 
 def _will_fill_disk(slot: Slot, outlook: PrimaryOutlook) -> bool:

@@ -19,6 +19,7 @@ from threefold.health.facts.fact_table import (
 from threefold.health.monitor import faults
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command
 from threefold.protect.reports.check_results import Check, FindingKind, InStatus
 
 JOB_INTERVAL_S: Final = 1.0  # the leader only looks into its cache, which decides when the stores are read
@@ -62,7 +63,7 @@ class JobChecks:
     async def _snapshot(self) -> list[Finding]:
         """The lack of any snapshot is a reason in the state already (health/rules/protection.py)."""
         snapshots = await known(self.read_fact, SNAPSHOTS)
-        found = self._of_age("snapshot", snapshots.newest(self.clock.now().timestamp()), "threefold snapshot")
+        found = self._of_age("snapshot", snapshots.newest(self.clock.now().timestamp()), Command("snapshot"))
         return found if snapshots.times else as_reminders(found)
 
     async def _scrub(self) -> list[Finding]:
@@ -70,7 +71,7 @@ class JobChecks:
         scrubbed_at = await known(self.read_fact, SCRUB_TIME)
         if scrubbed_at > self.clock.now().timestamp() + MAX_CLOCK_ERROR_S:
             scrubbed_at = NEVER  # a date in the future would hide that no scrub follows
-        found = self._of_age("scrub", scrubbed_at, "threefold store scrub")
+        found = self._of_age("scrub", scrubbed_at, Command("store scrub"))
         if not isinf(scrubbed_at):
             return found
         ages_s = map(self._age_s, (await known(self.read_fact, SNAPSHOTS)).times)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Final
 
@@ -15,14 +15,14 @@ from threefold.health.checks.subjects import store_named_in
 from threefold.health.facts.fact_table import access_of
 from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.check_runner import attempt
-from threefold.health.rules.causes import ERASED
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.plain_terms import plain_terms
 from threefold.postgres.sql import read_only_session
 from threefold.protect.applications.acceptance import accepts, is_gap_key, quoted
 from threefold.protect.components import Components, active_site_reader, primary_of
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.reports.check_results import OVERDUE, Check, Results, reported, updated
+from threefold.protect.reports.check_results import ERASED, OVERDUE, Check, Results, reported, updated
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader, sequence
 from threefold.protect.reports.survival import Kept
 from threefold.protect.reports.wake_up import CHECK_SESSION
@@ -92,11 +92,11 @@ async def _answer(check: Check, primary: asyncio.Task[PrimaryAddress]) -> Sequen
     await primary
     found = await attempt(check, _CHECK_S)
     if isinstance(found, str):
-        found = [Finding(check.name, Severity.UNKNOWN, found)]
+        found = [Finding(check.name, Severity.UNKNOWN, found, plain_cause=plain_terms(found))]
     known = [each for each in found if each.severity is not Severity.UNKNOWN]
     if unknown := [each for each in found if each.severity is Severity.UNKNOWN and each.cause]:
-        cause = f"it is unknown whether {check.question} ({unknown[0].cause})"
-        known.append(Finding(f"{OVERDUE}/{check.name}", Severity.UNKNOWN, cause, unknown[0].remedy, subject=check.name))
+        overdue = replace(unknown[0], id=f"{OVERDUE}/{check.name}", consequence="", subject=check.name)
+        known.append(overdue.within(f"it is unknown whether {check.question} (", ")"))
     return known
 
 

@@ -16,7 +16,7 @@ from threefold.health.requirements.log_check import LogCheck, check_log
 from threefold.health.requirements.queries import judge, query_primary, try_replication
 from threefold.health.requirements.recovery_machine import check_machines
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.process.start_mark import is_starting
 from threefold.protect.components import Components, active_site_reader, primary_of
 from threefold.protect.leader.site_paths import spool_of
@@ -32,7 +32,7 @@ async def check_primary(context: Context, features: HealthFeatures) -> list[Find
     primary = context.primary()
     facts = await query_primary(primary.dsn, primary.slot)
     found = judge(facts, sync=context.settings.system.durability == "sync", application_name=primary.application_name)
-    return [replace(each, cause=f"{each.subject}: {each.cause}") for each in found]
+    return [each.extended(f"{each.subject}: ") for each in found]
 
 
 async def _active_site(parts: Components, features: HealthFeatures) -> list[Finding]:
@@ -41,10 +41,10 @@ async def _active_site(parts: Components, features: HealthFeatures) -> list[Find
     try:
         active = await active_site_reader(parts)()
     except ThreefoldError as error:
-        cause = f"cannot check whether the primary continues the log: {error.message}"
+        unchecked = error.as_finding("log-unchecked", Severity.WARNING, subject="log")
         return [
             *await _primary(parts, features, primary, parts.settings.sites()[0].name),
-            Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject="log"),
+            unchecked.within("cannot check whether the primary continues the log: "),
         ]
     primary = active.primary or primary
     findings, log = await asyncio.gather(
@@ -57,7 +57,8 @@ async def _primary(parts: Components, features: HealthFeatures, primary: Primary
     try:
         facts = await query_primary(primary.dsn, primary.slot)
     except ThreefoldError as error:
-        failed = Finding("primary-connection", Severity.CRITICAL, error.message, error.hint, subject="primary")
+        failed = error.as_finding("primary-connection", Severity.CRITICAL, subject="primary")
+        failed = replace(failed, origin=Origin.DATABASE)
         return [await try_replication(primary.dsn), failed, *await _files(parts, None, site)]
     connection = await try_replication(primary.dsn, facts)
     sync = parts.settings.system.durability == "sync"

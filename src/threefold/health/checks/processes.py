@@ -12,7 +12,7 @@ from threefold.health.checks.context import Context
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.version import version
 from threefold.protect.components import primary_of
 from threefold.protect.registry.known_processes import KnownProcess
@@ -43,6 +43,7 @@ async def check_store_keys(context: Context) -> list[Finding]:
             f"cannot use the access key of store {name} ({why})",
             remedy,
             consequence,
+            explained_by=(Origin.STORES,),
         )
         for name, why in troubles.items()
     ]
@@ -113,8 +114,10 @@ def _differences(
         yield Finding(
             f"{OUTDATED}/{role}",
             Severity.WARNING,
-            f"{service} {Phrase.STARTED_BEFORE} {', '.join(changed)}",
+            f"{service} has started before a change of {', '.join(changed)}",
             deployment_of(settings).restart_advice(verb),
             "the change has no effect there",
             min_delay_s=_EDITING_S,
+            host=socket.gethostname(),
+            names=tuple(changed),
         )

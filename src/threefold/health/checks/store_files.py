@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from threefold.health.checks.context import Context
-from threefold.health.rules.cause_words import plain
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.stores.sftp.sftp_address import SftpAddress, sftp_address
 from threefold.storage.stores.store import Trouble, Unknown, UnusablePath, obstacles_of
@@ -52,9 +51,9 @@ def obstacle_finding(store: str, address: SftpAddress, obstacles: Sequence[Unusa
 
 
 def _for_shell(path: str, address: SftpAddress) -> str:
-    """Quote a path of the server. What a terminal or a message would change is written as the shell's escapes."""
+    """Quote a path of the server. What a terminal would change is written as the shell's escapes."""
     home = "" if path.startswith("/") else f"~{address.user}/"
-    if path.isprintable() and "`" not in path and plain(path) == path:
+    if path.isprintable() and "`" not in path:
         return home + shlex.quote(path)
     characters = (chr(byte) if _is_plain(byte) else f"\\x{byte:02x}" for byte in os.fsencode(path))
     return f"{home}$'{''.join(characters)}'"

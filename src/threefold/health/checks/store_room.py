@@ -11,9 +11,9 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
-from threefold.health.rules.protection import TAKES_NO_REPORTS
 from threefold.kernel.clock import Clock
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import size
 from threefold.storage.room import INODES_HINT, Room
 from threefold.storage.stores.address import StoreConfig, is_sftp, location_of
@@ -26,7 +26,7 @@ from threefold.storage.stores.store import ObjectStore, reported_room
 KIND: Final = "store-room"
 _KEPT_VALID_S: Final = 600.0  # a server reads all its kept folders for the answer
 _CONSEQUENCE: Final = "while two stores are full, no commit can be protected"
-REMEDY: Final = "free room on its disk or enlarge it, or shorten [retention] and run `threefold prune`"
+REMEDY: Final = Remedy("free room on its disk or enlarge it, or shorten [retention] and run ", Command("prune").quoted)
 
 
 async def check_stores(stores: Mapping[str, ObjectStore], *, may_ask: bool) -> list[Finding]:
@@ -77,8 +77,7 @@ def room_finding(store: str, room: Room) -> Finding:
     """Judge one store's room. Even a full one is only a warning: the leader reports whether commits are protected."""
     name = f"{KIND}/{store}"
     if room.has_no_inodes:
-        cause = f"store {store} {Phrase.STORE_FULL}, because the inodes of its disk are used up"
-        return Finding(name, Severity.WARNING, cause, INODES_HINT, TAKES_NO_REPORTS)
+        return _full(store, f"store {store} is full, because the inodes of its disk are used up", INODES_HINT)
     if room.has_few_inodes and room.free:
         cause = f"store {store} has inodes for only {room.free_inodes:,} more files"
         return Finding(name, Severity.WARNING, cause, INODES_HINT, _CONSEQUENCE)
@@ -89,4 +88,17 @@ def room_finding(store: str, room: Room) -> Finding:
         if room.used:
             cause += f", and holds {size(room.used)}"
         return Finding(name, Severity.WARNING, cause, REMEDY, _CONSEQUENCE)
-    return Finding(name, Severity.WARNING, f"store {store} {Phrase.STORE_FULL}", REMEDY, TAKES_NO_REPORTS)
+    return _full(store, f"store {store} is full", REMEDY)
+
+
+def _full(store: str, cause: str, remedy: str) -> Finding:
+    return Finding(
+        f"{KIND}/{store}",
+        Severity.WARNING,
+        cause,
+        remedy,
+        consequence="it takes no commits, and no reports of the DRaaS server",
+        explained_by=(Origin.STORES,),
+        failed_stores=(store,),
+        plain_consequence="it takes no commits, and no reports of Threefold",
+    )

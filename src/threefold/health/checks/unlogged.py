@@ -8,7 +8,7 @@ from typing import Final
 
 from threefold.health.checks.context import Context
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.postgres.login_refusal import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.protect.applications.acceptance import accept_hint, accepts
@@ -53,7 +53,16 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
     def finding(name: str, cause: str, repair: str) -> Finding:
         remedy = f"{repair}; or, if the rows may be lost, {accept_hint(name)}"
         consequence = "the rows are missing after a recovery"
-        return Finding(name, Severity.WARNING, cause, remedy, consequence, "unlogged tables", min_delay_s=delay_s)
+        return Finding(
+            name,
+            Severity.WARNING,
+            cause,
+            remedy,
+            consequence,
+            "unlogged tables",
+            min_delay_s=delay_s,
+            traits=(Trait.NAMES_ACCEPT,),
+        )
 
     single = {
         each: finding(

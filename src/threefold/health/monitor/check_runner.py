@@ -13,7 +13,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.process.start_order import after_starts
 from threefold.protect.applications.acceptance import accepts
 from threefold.protect.reports.check_results import OVERDUE, Check, Results, is_within, updated
@@ -98,7 +98,7 @@ class CheckRunner:
             # A finding can merge with others into the id above it, and split again.
             persists = is_within(fault, faults) or any(is_within(each, [fault]) for each in faults)
             if not persists and any(_rules_out(each, fault) for each in self._states):
-                yield Finding(fault, Severity.OK, f"the finding {fault} no longer applies")
+                yield Finding(fault, Severity.OK, f"the finding {fault} no longer applies", traits=(Trait.UNWORDED,))
 
     def unless_accepted(self, finding: Finding) -> Finding:
         """Return the finding for the alerts, or the end of its fault if the settings accept it."""

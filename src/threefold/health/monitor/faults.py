@@ -6,6 +6,7 @@ A fact that is unknown gives no finding, so it neither begins nor ends a fault. 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from datetime import datetime
 from math import isinf
 from typing import Final
@@ -13,7 +14,17 @@ from typing import Final
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.judgement import Setup, missing_guard
 from threefold.health.rules.protection import Commits
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import (
+    ANY_ORIGIN,
+    STORES_OR_DATABASE,
+    WHAT_STOPS_AN_AGENT,
+    Finding,
+    Origin,
+    Severity,
+    Trait,
+)
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command, ManualPage, Remedy
 from threefold.kernel.output.words import duration, exact_duration
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION
 from threefold.protect.primary.agent_links import agent_command
@@ -24,6 +35,7 @@ from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0
 _GUARD_GRACE_S: Final = 15.0  # it may be starting
+_PLAIN_JOBS: Final = {"scrub": "check of the stored data"}
 
 
 def of_protection(condition: SystemCondition, *, after_guard: bool = False) -> Finding:
@@ -35,14 +47,23 @@ def of_protection(condition: SystemCondition, *, after_guard: bool = False) -> F
     problem = condition.problem
     if problem is None:
         return Finding("protection", Severity.OK, "the database is protected again", at_once=after_guard)
-    measured = problem.severity is Severity.CRITICAL
-    commits, state = (
-        condition.health.commits,
-        "the database is not protected" if measured else "the protection is unknown",
+
+    commits = condition.health.commits
+    state = "the database is not protected" if problem.severity is Severity.CRITICAL else "the protection is unknown"
+    if commits.nobody_can_save:
+        state = f"nobody can save, and {state}"
+    return Finding(
+        "protection",
+        problem.severity,
+        f"{state}: {problem.text}",
+        Remedy.of_steps(problem.remedy or Command("status"), commits.way_out),
+        origin=problem.origin,
+        explained_by=ANY_ORIGIN,
+        blocks_commits=commits.nobody_can_save,
+        traits=problem.traits,
+        plain_cause=f"{state}: {problem.plain.text}",
+        plain_failure=problem.plain_failure or problem.plain.text,
     )
-    text = f"{'nobody can save, and ' * commits.nobody_can_save}{state}: {problem.text}"
-    hint = "\n".join(filter(None, [problem.remedy or "threefold status", commits.way_out]))
-    return Finding("protection", problem.severity, text, hint)
 
 
 def of_standing(reason: Finding | None, host: str) -> Finding:
@@ -56,27 +77,45 @@ def of_standing(reason: Finding | None, host: str) -> Finding:
         f"the database at {host} is not production: {reason.text}",
         reason.remedy,
         at_once=True,
+        plain_cause=f"the database at {host} is not production: {reason.plain.text}",
     )
 
 
 def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Finding:
     """The last message of a DRaaS server or a files agent. It has the name under which the leader ends that fault."""
-    is_server = standby == APPLICATION_NAME
-    subject = Phrase.SERVER if is_server else f"{Phrase.AGENT} {standby}"
-    start = setup.protect or "threefold protect" if is_server else setup.files or agent_command(standby)
-    if setup.limit_s is not None and primary.guard == GUARD_SESSION:
-        limit = exact_duration(setup.limit_s)
-        text = f"{subject} {Phrase.ENDED}: commits wait for {limit}, then work goes on unprotected"
+    if standby == APPLICATION_NAME:
+        start = setup.protect or Command("protect")
+        ended = Finding(
+            "protection",
+            Severity.CRITICAL,
+            "the DRaaS server has ended",
+            origin=Origin.SERVICE,
+            plain_cause="Threefold has ended",
+        )
     else:
-        text = f"nobody can save: {subject} {Phrase.ENDED}, and commits wait until it runs again"
-    fault = "protection" if is_server else f"files-agent/{standby}"
-    return Finding(fault, Severity.CRITICAL, text, f"start it again: {start}\n{setup.way_out}")
+        start = setup.files or agent_command(standby)
+        ended = Finding(
+            f"files-agent/{standby}",
+            Severity.CRITICAL,
+            f"the files agent {standby} has ended",
+            origin=Origin.AGENT,
+            explained_by=WHAT_STOPS_AN_AGENT,
+        )
+    ended = replace(
+        ended, remedy=Remedy.of_steps(Remedy("start it again: ", start), setup.way_out), blocks_commits=True
+    )
+
+    if setup.limit_s is not None and primary.guard == GUARD_SESSION:
+        effect = f": commits wait for {exact_duration(setup.limit_s)}, then work goes on unprotected"
+        return replace(ended.within(after=effect), traits=(Trait.ENDED,))
+    ended = ended.within("nobody can save: ", ", and commits wait until it runs again")
+    return replace(ended, traits=(Trait.ENDED, Trait.UNGUARDED))
 
 
 def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
     """A limit on the wait that no guard would keep."""
     if (reason := missing_guard(commits, setup)) is not None:
-        yield Finding("guard-absent", Severity.WARNING, reason.text, reason.remedy, min_delay_s=_GUARD_GRACE_S)
+        yield replace(reason, min_delay_s=_GUARD_GRACE_S)
     elif commits.guard is not None:
         yield Finding("guard-absent", Severity.OK, "the wait of commits is as the settings say")
 
@@ -88,12 +127,10 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
     for name, problem in problems.items():
         if problem and name in condition.set_back:
             text = f"store {name} was set back to an older state, and counts again once it is refilled"
-            yield Finding(_STORE + name, Severity.WARNING, text, "wait: Threefold refills it by itself")
+            remedy = "wait: Threefold refills it by itself"
+            yield Finding(_STORE + name, Severity.WARNING, text, remedy, explained_by=(Origin.STORES,))
         elif problem:
-            remedy = "threefold store status"
-            if NO_CREDENTIALS in problem:
-                remedy = f"if it is lost, replace it ({REPLACE_PAGE}). Otherwise `{remedy}` says how to give its key"
-            yield Finding(_STORE + name, Severity.WARNING, f"store {name} is unavailable: {problem}", remedy)
+            yield _unavailable_store(name, problem)
         else:
             yield Finding(_STORE + name, Severity.OK, f"store {name} is available again")
     for fault in open_faults:
@@ -101,20 +138,43 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
             yield Finding(fault, Severity.OK, f"store {name} is no longer one of the system's stores")
 
 
+def _unavailable_store(name: str, problem: str) -> Finding:
+    """Report a store that does not count for commits. ``problem`` is its error, as the leader reports it."""
+    status = Command("store status")
+    remedy: str = status
+    if NO_CREDENTIALS in problem:
+        replace_it = Remedy("if it is lost, replace it (", ManualPage(REPLACE_PAGE), ")")
+        remedy = Remedy(replace_it, ". Otherwise ", status.quoted, " says how to give its key")
+    return Finding(
+        _STORE + name,
+        Severity.WARNING,
+        f"store {name} is unavailable: {problem}",
+        remedy,
+        explained_by=(Origin.STORES,),
+        failed_stores=(name,),
+        plain_cause=f"store {name} is unavailable: {plain_terms(problem)}",
+    )
+
+
 def of_job_age(job: str, age_s: float, limit_s: float, command: str) -> Finding:
     """Say whether a snapshot, a scrub or a drill is overdue. A new system has some time for its first one.
 
     ``age_s`` is that of the newest one, and infinite if there is none. ``command`` runs the job.
     """
+
+    def finding(severity: Severity, before: str, after: str) -> Finding:
+        remedy = "" if severity is Severity.OK else command
+        return Finding(job, severity, job, remedy, plain_cause=_PLAIN_JOBS.get(job, "")).extended(before, after)
+
     if not limit_s:
-        return Finding(job, Severity.OK, f"the age of the newest {job} is no longer checked")
+        return finding(Severity.OK, "the age of the newest ", " is no longer checked")
     if isinf(age_s):
-        delay_s = min(limit_s, _FIRST_TASK_GRACE_S)
-        return Finding(job, Severity.WARNING, f"no {job} is recorded", command, min_delay_s=delay_s)
+        never = finding(Severity.WARNING, "no ", " is recorded")
+        return replace(never, min_delay_s=min(limit_s, _FIRST_TASK_GRACE_S), traits=(Trait.NEVER_DONE,))
     if age_s > limit_s:
-        cause = f"a {job} {Phrase.OVERDUE}: the newest is {duration(age_s)} old"
-        return Finding(job, Severity.WARNING, cause, command)
-    return Finding(job, Severity.OK, f"the newest {job} is {duration(age_s)} old")
+        overdue = finding(Severity.WARNING, "a ", f" is overdue: the newest is {duration(age_s)} old")
+        return replace(overdue, explained_by=STORES_OR_DATABASE if job == "snapshot" else ())
+    return finding(Severity.OK, "the newest ", f" is {duration(age_s)} old")
 
 
 def of_damage(damage: KnownDamage, now: datetime) -> Iterator[Finding]:
@@ -135,7 +195,7 @@ def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
         return
     if 0 < limit_s < age_s:
         text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {duration(age_s)} ago"
-        yield Finding("upgrade", Severity.WARNING, text, "threefold upgrade check")
+        yield Finding("upgrade", Severity.WARNING, text, Command("upgrade check"))
     else:
         yield Finding(
             "upgrade", Severity.OK, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}"

@@ -20,7 +20,7 @@ from threefold.health.rules.files_condition import (
 )
 from threefold.health.rules.protection import Commits
 from threefold.kernel.clock import Clock
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.output.words import exact_duration
 from threefold.protect.reports.files_beacon import FilesProblemKind
@@ -156,5 +156,10 @@ class FilesFaults:
             return None
         text = f"{causes[0].text}; the lag exceeds {exact_duration(self._max_lag_s)}"
         return Finding(
-            fault_id(condition.wanted.name, _LAG), causes[0].severity, text, "see the log of `threefold files run`"
+            fault_id(condition.wanted.name, _LAG),
+            causes[0].severity,
+            text,
+            "see the log of `threefold files run`",
+            explained_by=ANY_ORIGIN,
+            traits=causes[0].traits,
         )

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Origin, Severity, Trait
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command, Remedy
+from threefold.protect.reports.stored_findings import with_facts_of_text
 
 GOES_ON: Final = "guard"
 UNLIMITED: Final = "guard-not-acting"
@@ -13,15 +16,30 @@ LIMITED_AGAIN: Final = Finding(UNLIMITED, Severity.OK, "commits no longer wait w
 _GRACE_S: Final = 60.0  # the guard's recorder reports the end itself, unless it has died
 
 
-def going_on(cause: str, room: str) -> Finding:
-    """Return the finding that work goes on unprotected because of ``cause``.
+def going_on(cause: str, room: str, *, detail: str = "", origin: Origin | None = None) -> Finding:
+    """Return the finding that work goes on unprotected.
 
-    ``room`` is a sentence about the WAL that the primary can keep, and may be empty.
+    ``cause`` is that of the guard's period, which sees only the primary. ``detail`` is what the stores show, and
+    ``origin`` the part that has failed according to them. ``room`` is a sentence about the WAL that the primary can
+    keep, and may be empty.
     """
-    text = f"work goes on unprotected: {cause}. A loss of the site would lose what is saved from now on. {room}"
-    return Finding(
-        GOES_ON, Severity.CRITICAL, text.strip(), "threefold status shows the cause; the protection returns by itself"
+    # A period keeps the form of earlier releases, which refuse a further field. So its facts are only in its text.
+    period = with_facts_of_text(Finding(GOES_ON, Severity.CRITICAL, cause))
+    why = f" ({detail})" if detail else ""
+    failure = Finding(
+        GOES_ON,
+        Severity.CRITICAL,
+        cause + why,
+        Remedy(Command("status"), " shows the cause; the protection returns by itself"),
+        # The DRaaS server needs no store to connect. A files agent does.
+        origin=Origin.SERVICE if period.origin is Origin.SERVICE else origin or period.origin,
+        explained_by=ANY_ORIGIN,
+        traits=(Trait.GOES_ON,),
+        plain_cause=period.plain.cause + plain_terms(why),
+        outlook=room,
     )
+    risk = f". A loss of the site would lose what is saved from now on. {room}"
+    return failure.within("work goes on unprotected: ", risk.rstrip())
 
 
 def period_ended(*, caught_up: bool) -> Finding:
@@ -36,7 +54,17 @@ def period_ended(*, caught_up: bool) -> Finding:
 
 
 def unlimited(reason: str, way_out: str) -> Finding:
-    return Finding(UNLIMITED, Severity.CRITICAL, f"commits wait without a limit: {reason}", way_out)
+    """Return the finding that the guard does not end the wait of commits. ``reason`` is the guard's message."""
+    refusal = Finding(
+        UNLIMITED,
+        Severity.CRITICAL,
+        reason,
+        way_out,
+        explained_by=ANY_ORIGIN,
+        blocks_commits=True,
+        plain_cause=plain_terms(reason),
+    )
+    return refusal.extended("commits wait without a limit: ")
 
 
 def left_open(open_faults: Collection[str], *, protected: bool) -> Iterator[Finding]:

@@ -24,7 +24,8 @@ from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judged_sets import wanted_sets
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Phrase
+from threefold.kernel.output.finding import Origin
+from threefold.kernel.output.remedy import Command
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.stop_mark import STOP_MARK
 from threefold.kernel.report import log_event
@@ -128,10 +129,12 @@ def _failure(process: str, error: Exception) -> WorkFailure:
     Other errors than a ThreefoldError are named only by their type, because their text may contain a secret.
     """
     protects = process == "protect"
-    subject = Phrase.SERVER if protects else f"the {process}"
+    subject = "the DRaaS server" if protects else f"the {process}"
+    own = Origin.SERVICE if protects else None
     if isinstance(error, ThreefoldError):
-        return WorkFailure(f"{subject} {Phrase.FAILED}: {error.message}", error.hint or "threefold check", protects)
-    return WorkFailure(f"{subject} {Phrase.FAILED}: {type(error).__name__}", "see `system failed` in its log", protects)
+        hint = error.hint or Command("check")
+        return WorkFailure(f"{subject} failed: {error.message}", hint, protects, error.origin or own)
+    return WorkFailure(f"{subject} failed: {type(error).__name__}", "see `system failed` in its log", protects, own)
 
 
 def _is_started_by_boot() -> bool:

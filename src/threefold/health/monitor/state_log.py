@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from threefold.health.monitor.system_condition import SystemCondition
-from threefold.health.rules.cause_words import what_happened
-from threefold.health.rules.causes import ERASED, events_of
+from threefold.health.rules.causes import events_of, what_happened
 from threefold.kernel.output import state_events
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.report import Report
+from threefold.protect.reports.check_results import ERASED
 
 
 class StateLog:

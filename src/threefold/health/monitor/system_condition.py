@@ -7,12 +7,33 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.health.rules.judgement import Core, Health, Surroundings, judge
-from threefold.health.rules.protection import LEADER_SILENT_S, Assessment, Commits, LeaderSeen, StoreSeen
-from threefold.kernel.output.finding import Finding, Phrase, Severity
-from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.health.rules.protection import (
+    SERVER_SILENT,
+    SERVER_STOPPED,
+    Assessment,
+    Commits,
+    LeaderSeen,
+    StoreSeen,
+    about_server,
+)
+from threefold.kernel.output.finding import WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command
+from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 
 _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
+_NO_STATUS: Final = Finding(
+    "leader",
+    Severity.UNKNOWN,
+    "cannot read the DRaaS server's status from the stores",
+    Command("status"),
+    origin=Origin.STORES,
+    plain_cause="cannot read Threefold's status from the stores",
+)
+_NOT_MEASURED: Final = about_server(
+    Severity.UNKNOWN, "has not reported a measurement yet", Command("status"), explained_by=WHAT_STOPS_THE_SERVICE
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +65,7 @@ class WorkFailure:
     text: str
     hint: str
     protects: bool
+    origin: Origin | None = None  # the part that has failed
 
 
 def condition_of(
@@ -71,7 +93,7 @@ def condition_of(
         for line in status.stores
         if line.state not in _NOT_MEMBERS
     )
-    leader = LeaderSeen(status.state, status.reason, feed.age_s(now), line=status.line)
+    leader = LeaderSeen(status.state, status.reason, feed.age_s(now), line=status.line, barred=status.barred)
     core = Core(commits_of(status), leader, stores, snapshots, status.snapshot_pending, upgrade)
     set_back = tuple(store.name for store in stores if store.name in status.set_back and store.takes_writes)
     return SystemCondition(judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back)
@@ -80,20 +102,26 @@ def condition_of(
 def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Finding | None:
     """Why the leader's status cannot be judged; None if it can."""
     if not feed.observes(now):
-        text = Phrase.NO_STATUS
-        return _reason(Severity.UNKNOWN, text, "threefold status", failure)
-    cause, status = failure if failure and failure.protects else None, feed.current(now)
+        return _explained(_NO_STATUS, failure)
+
+    cause = failure if failure and failure.protects else None
+    status = feed.current(now)
     if feed.status is not None and feed.status.state == "stopped":
-        return _reason(Severity.CRITICAL, Phrase.STOPPED, "threefold protect", cause)
+        return _explained(SERVER_STOPPED, cause)
     if feed.is_silent(now):
-        return _reason(Severity.CRITICAL, Phrase.SILENT, "threefold protect", cause)
+        return _explained(SERVER_SILENT, cause)
     if status is None or _precedes_first_write(status):
-        return _reason(Severity.UNKNOWN, f"{Phrase.NOT_REPORTED} a measurement yet", "threefold status", cause)
+        return _explained(_NOT_MEASURED, cause)
     return None
 
 
-def _reason(severity: Severity, text: str, hint: str, cause: WorkFailure | None) -> Finding:
-    return Finding("leader", severity, cause.text, cause.hint) if cause else Finding("leader", severity, text, hint)
+def _explained(reason: Finding, cause: WorkFailure | None) -> Finding:
+    """Put this process's own error in place of a reason that says only what the stores show."""
+    if cause is None:
+        return reason
+    return Finding(
+        reason.id, reason.severity, cause.text, cause.hint, origin=cause.origin, plain_cause=plain_terms(cause.text)
+    )
 
 
 def _precedes_first_write(status: LeaderStatus) -> bool:

@@ -31,7 +31,7 @@ from threefold.health.monitor.loss_watch import LossWatch
 from threefold.health.monitor.state_log import StateLog
 from threefold.health.monitor.system_condition import SystemCondition, WorkFailure, commits_of, condition_of
 from threefold.health.monitor.writable_servers import WritableServers
-from threefold.health.rules.causes import ERASED, interrupts
+from threefold.health.rules.causes import interrupts
 from threefold.health.rules.judgement import Setup, Surroundings
 from threefold.health.rules.protection import Commits
 from threefold.kernel.clock import Clock
@@ -42,7 +42,7 @@ from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
 from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.reports.check_results import reported
+from threefold.protect.reports.check_results import ERASED, reported
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import find_leader
 from threefold.protect.reports.leader_feed import LeaderFeed

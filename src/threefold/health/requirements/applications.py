@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.protect.applications.known_applications import Application, PresetFiles
 from threefold.protect.applications.left_out import LeftOut
 
@@ -33,7 +33,7 @@ def without_files(application: Application) -> Finding:
 def of_left_out(gaps: Iterable[LeftOut]) -> list[Finding]:
     """Turn each gap in the protection of files into a warning, or into a note if the settings accept the gap."""
     return [
-        Finding(each.reason.id, Severity.OK, f"accepted: {each.text}", subject="files")
+        Finding(each.reason.id, Severity.OK, f"accepted: {each.text}", subject="files", traits=(Trait.LIMIT,))
         if each.accepted
         else each.reason
         for each in gaps
@@ -51,6 +51,7 @@ def written_after_row(found: Iterable[Application]) -> list[Finding]:
             Severity.OK,
             after_row_text(application, each),
             subject="files",
+            traits=(Trait.LIMIT,),
         )
         for application in found
         for each in application.files

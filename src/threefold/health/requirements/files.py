@@ -21,7 +21,7 @@ from threefold.health.requirements.files_survey import Examples, Survey, survey
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.words import plural, size
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres import server_errors
@@ -186,6 +186,7 @@ def _links(files: LocalSet, found: Survey) -> Iterator[Finding]:
             Severity.OK,
             f"accepted: the targets of {_some(accepted, 'link')} are not protected",
             subject=name,
+            traits=(Trait.LIMIT,),
         )
 
 
@@ -194,13 +195,14 @@ def _left_out(files: LocalSet, found: Survey) -> Iterator[Finding]:
     name = f"files {files.name}"
     if present := [each for each in files.withheld if os.path.lexists(files.root / each)]:
         cause = f"not stored, because no store may have a store's key: {', '.join(present)}"
-        yield Finding(f"files-withheld/{files.name}", Severity.OK, cause, subject=name)
+        yield Finding(f"files-withheld/{files.name}", Severity.OK, cause, subject=name, traits=(Trait.LIMIT,))
     if found.special.count:
         yield Finding(
             f"files-special/{files.name}",
             Severity.OK,
             f"not stored: {_some(found.special, 'special file')}",
             subject=name,
+            traits=(Trait.LIMIT,),
         )
 
 
@@ -275,8 +277,9 @@ async def check_queries(
     try:
         databases = await databases_of(dsn, rows)
     except ThreefoldError as error:
-        cause = f"not checked: {error.message}"
-        return [Finding(f"references-unchecked/{name}", Severity.WARNING, cause, error.hint, subject=title)]
+        return [
+            error.as_finding(f"references-unchecked/{name}", Severity.WARNING, subject=title).within("not checked: ")
+        ]
     if not databases:
         cause = f"no database {rows.database} that admits the role has the tables of the query"
         remedy = "check `database` in [[files]], and pg_hba.conf"
@@ -300,9 +303,7 @@ async def check_query(
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:
-        return Finding(
-            f"references-unchecked/{name}", Severity.WARNING, f"not checked: {error.message}", error.hint, subject=title
-        )
+        return error.as_finding(f"references-unchecked/{name}", Severity.WARNING, subject=title).within("not checked: ")
     try:
         conninfo = checked_conninfo(dsn, dbname=database, application_name="threefold check")
         async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:

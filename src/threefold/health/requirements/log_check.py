@@ -13,6 +13,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Remedy
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
@@ -76,7 +77,7 @@ async def check_log(
         )
         lost = await invalidated(primary.dsn, primary.slot)
     except (BadInput, Refused, HeldBack, Barred) as error:
-        return LogCheck(Finding("log-refused", Severity.CRITICAL, error.message, error.hint, subject=_NAME))
+        return LogCheck(error.as_finding("log-refused", Severity.CRITICAL, subject=_NAME))
     except MembershipChangedError:
         cause = "a store is being replaced: check the log again when that is finished"
         return LogCheck(Finding("log-unchecked", Severity.WARNING, cause, subject=_NAME))
@@ -126,8 +127,8 @@ def _with_rollbacks(failure: Finding, rolled_back: Mapping[str, str]) -> Finding
     """Add the stores that were set back to a failed read. A store that is away may have what they lack."""
     if not rolled_back:
         return failure
-    cause = "; ".join([failure.cause, *_rollback_causes(rolled_back)])
-    return replace(failure, cause=cause, remedy=f"first bring back any store that is away\n{failure.remedy}".strip())
+    failure = failure.extended(after="".join(f"; {each}" for each in _rollback_causes(rolled_back)))
+    return replace(failure, remedy=Remedy.of_steps("first bring back any store that is away", failure.remedy))
 
 
 def _of_failed_read(error: ThreefoldError) -> Finding:
@@ -136,8 +137,8 @@ def _of_failed_read(error: ThreefoldError) -> Finding:
         cause = f"the log is unreadable ({error.message})"
         remedy = "run `threefold store scrub`, and then see `threefold status`"
         return Finding("data-lost/log", Severity.CRITICAL, cause, remedy, "a recovery would fail", _NAME)
-    cause = f"unknown whether the primary continues the log: {error.message}"
-    return Finding("log-unchecked", Severity.WARNING, cause, error.hint, subject=_NAME)
+    unchecked = error.as_finding("log-unchecked", Severity.WARNING, subject=_NAME)
+    return unchecked.within("unknown whether the primary continues the log: ")
 
 
 def finding(decision: LogContinuation | NewPart | None, lost_slot: str) -> Finding:

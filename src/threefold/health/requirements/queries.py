@@ -7,12 +7,13 @@ database, that fact stays unknown and the check continues.
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
 from threefold.health.requirements.cluster_rules import login_remedy
 from threefold.health.requirements.nodes import manager_in, query_nodes
 from threefold.health.requirements.rules import judge
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.postgres import hosts, maintenance
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
@@ -111,9 +112,8 @@ async def try_replication(dsn: str, facts: Facts | None = None) -> Finding:
             identity = await link.identify()
     except ThreefoldError as error:
         remedy = login_remedy(facts.manager, facts.role, error, "replication") if facts else error.hint
-        return Finding(
-            "replication-connection", Severity.CRITICAL, error.message, remedy, subject="replication connection"
-        )
+        failed = error.as_finding("replication-connection", Severity.CRITICAL, subject="replication connection")
+        return replace(failed, remedy=remedy, origin=Origin.DATABASE)
     cause = f"system {identity.system_id}, timeline {identity.timeline}"
     return Finding("replication-connection", Severity.OK, cause, subject="replication connection")
 

@@ -19,12 +19,14 @@ from __future__ import annotations
 import re
 import shlex
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from datetime import timedelta
 
 from threefold.health.requirements.sessions import session_findings
-from threefold.health.rules.protection import START_HINT
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.health.rules.protection import SERVER_STARTING
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.finding_format import slug
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.protect.primary import manager_advice as advice
@@ -185,15 +187,25 @@ def _commits_wait(
             "standby-names", Severity.OK, f"every commit waits for {' and '.join((us, *agents))}", subject=name
         )
     if is_starting and not _confirms(facts, us):
-        cause = f"{Phrase.STARTING}, and does not lead yet"
-        yield Finding(f"standby-absent/{us}", Severity.WARNING, cause, START_HINT, "commits wait", subject="standby")
+        yield replace(
+            SERVER_STARTING,
+            id=f"standby-absent/{us}",
+            severity=Severity.WARNING,
+            consequence="commits wait",
+            subject="standby",
+        )
         # An agent that has not confirmed yet needs the stores too.
         listed = tuple(each for each in listed if each not in agents or not _streams(facts, each))
     elif not streams:
         cause = f"every commit waits for {us}, which is not connected"
-        effect = "commits hang until `threefold protect` runs"
         yield Finding(
-            f"standby-absent/{us}", Severity.WARNING, cause, "-- shell: threefold protect", effect, subject="standby"
+            f"standby-absent/{us}",
+            Severity.WARNING,
+            cause,
+            Remedy("-- shell: ", Command("protect")),
+            consequence="commits hang until `threefold protect` runs",
+            subject="standby",
+            plain_consequence="commits hang until Threefold runs",
         )
     yield from _listed_agents(facts, listed, agents, wanted)
 
@@ -218,7 +230,7 @@ def _listed_agents(facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...
                 f"standby-absent/{agent}",
                 Severity.WARNING,
                 cause,
-                f"-- shell: {agent_command(agent)}",
+                Remedy("-- shell: ", agent_command(agent)),
                 effect,
                 subject="standby",
             )
@@ -283,11 +295,10 @@ def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
         severity, meaning = known.get(canonical(value), (Severity.WARNING, "is unknown to this version of Threefold"))
         if override is None:
             cause = f"{value}: {meaning}"
-            yield (
-                Finding(slug(name), severity, cause, subject=name)
-                if severity is Severity.OK
-                else _set(facts, name, severity, cause, wanted)
-            )
+            if severity is Severity.OK:  # with durability async, a disaster loses the newest commits
+                yield Finding(slug(name), severity, cause, subject=name, traits=() if sync else (Trait.LIMIT,))
+            else:
+                yield _set(facts, name, severity, cause, wanted)
         elif severity is not Severity.OK:
             # This may be intended, for example for an import that can be repeated: only a value that hangs fails.
             severity = Severity.CRITICAL if canonical(value) == "remote_apply" else Severity.WARNING

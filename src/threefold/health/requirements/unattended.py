@@ -14,19 +14,16 @@ def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:
     It needs a WAL sender for each of the ``awaited`` standbys, and one more to replace a frozen guard.
     """
     if not facts.monitor:
-        cause = f"the guard cannot see which commits wait: {facts.role} lacks pg_monitor"
-        yield Finding(
-            "guard-monitoring", Severity.WARNING, cause, "see the finding about monitoring", subject="max_wait"
-        )
+        lack = f"cannot see which commits wait: {facts.role} lacks pg_monitor"
+        yield _of_guard("guard-monitoring", lack, "see the finding about monitoring")
     if (limit := int(facts.settings["max_wal_senders"])) < (needed := max(facts.wal_senders, awaited) + awaited + 1):
-        cause = f"the guard may be unable to connect: max_wal_senders is {limit}, and {needed} are needed"
-        yield Finding(
-            "guard-wal-senders",
-            Severity.WARNING,
-            cause,
-            f"set max_wal_senders to {needed + 2}, and restart",
-            subject="max_wait",
-        )
+        lack = f"may be unable to connect: max_wal_senders is {limit}, and {needed} are needed"
+        yield _of_guard("guard-wal-senders", lack, f"set max_wal_senders to {needed + 2}, and restart")
+
+
+def _of_guard(kind: str, lack: str, remedy: str) -> Finding:
+    plain_cause = f"the service that limits the wait {lack}"
+    return Finding(kind, Severity.WARNING, f"the guard {lack}", remedy, subject="max_wait", plain_cause=plain_cause)
 
 
 SPOOL_WITH_FILES = Finding(

@@ -2,5 +2,5 @@
 
 Start with judgement.py, which combines the rules for each subject: protection.py rates the primary, the leader and the
 stores, files_condition.py each set of files, and full_line.py the line to the stores. causes.py decides which findings
-only follow from another, and cause_words.py says the cause plainly.
+only follow from another, and says the cause plainly.
 """

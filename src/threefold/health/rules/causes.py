@@ -1,24 +1,42 @@
-"""Decides which finding is a cause, and which findings only follow from it. Pure.
+"""Decides which finding is a cause, and which findings only follow from it, and says that cause in one clause. Pure.
 
-The alerts, the console and `threefold status` all lead with this result. A finding that no rule names is a cause of its
-own, so a loss, two writable servers or a new kind of finding is never hidden behind another one.
-
-The rules read ids and texts, because findings also come from the beacons and fault logs of other releases.
-`Phrase` has the words that the rules share with the findings.
+The alerts, the console and `threefold status` all lead with this result. The rules read the ids and the facts of the
+findings, and never their texts. A finding that states no facts is a cause of its own, so a loss, two writable servers
+or a new kind of finding is never hidden behind another one.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Finding, Origin, Phrase, Severity
+from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Origin, Severity, Trait
+from threefold.kernel.output.words import together
+from threefold.protect.reports.check_results import ERASED
 
-ON_OWN_DISK: Final = " (Threefold's folder is on that disk too)"  # the cause is then that of the finding own-disk
-ERASED: Final = "stores-erased"  # the id of the finding of protect/reports/erased_stores.py
+# The kinds of findings that are about whether new changes are saved and protected.
+_OF_COMMITS: Final = frozenset(
+    {
+        "protection",
+        "guard",
+        "guard-not-acting",
+        "leader",
+        "stores",
+        ERASED,
+        "spool",
+        "primary",
+        "line-full",
+        "snapshot-pending",
+        "commit-wait",
+        "files-agent",
+    }
+)
+# Of the findings that show one origin, these kinds say the most.
+_BEST_WITNESSES: Final = ("stores", "spool", "store-room", "store", "primary", "leader", "files-agent", "commit-wait")
+_NEED_THE_LOG: Final = frozenset({"store", "snapshot", "scrub", "drill", "loss-unknown", "files"})  # kinds
+_SHARED_SUBJECTS: Final = {"store-room": "store", "store-key": "store", "alerts-unreachable": "alerts"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,51 +58,6 @@ class Event:
         return self.origin is not None or any(map(interrupts, self.findings))
 
 
-_OF_COMMITS: Final = re.compile(
-    r"protection|guard|guard-not-acting|leader|stores|stores-erased|spool|primary|line-full|snapshot-pending|commit-wait(/.*)?"
-    r"|files-agent/.*|files/.*/failing"
-)
-# Each pattern is searched in "ID: TEXT". The first match applies.
-_SIGNS: Final = (
-    (Origin.AGENT, rf"^files-agent/\S+ (?!{Phrase.UNKNOWN}|{Phrase.STATE_OF})"),
-    (None, r"^files|^guard-not-acting"),
-    (Origin.SERVICE, f"{Phrase.SERVER} {Phrase.NOT_CONNECTED}"),
-    (Origin.STORES, r"^(stores|spool):"),
-    (Origin.STORES, f"{Phrase.TOO_FEW_STORES}|{Phrase.TAKE_WRITES}|{Phrase.STORES_FULL}|{Phrase.NO_STATUS}"),
-    (Origin.DATABASE, f"^primary:|{Phrase.CANNOT_QUERY}|{Phrase.NO_CONNECTION}|{Phrase.CANNOT_CONNECT}"),
-    (Origin.LINE, r"^line-full:"),
-    (Origin.SERVICE, f"{Phrase.NO_SERVER}|{Phrase.STOPPED}|{Phrase.SILENT}|{Phrase.STARTING}"),
-    (Origin.SERVICE, rf"{Phrase.SERVER} (\({Phrase.PROCESS}|{Phrase.ENDED}|{Phrase.FAILED})"),
-    (Origin.AGENT, rf"{Phrase.AGENT} \S+ {Phrase.NOT_CONNECTED}"),
-    (Origin.SETTING, Phrase.NOT_LISTED),
-)
-_ANY: Final = tuple(Origin)
-_STORES_OR_DATABASE: Final = (Origin.STORES, Origin.DATABASE)
-# What can explain a finding. The first match applies.
-_EXPLANATIONS: Final = (
-    (f"^protection: .*{Phrase.SERVER} {Phrase.ENDED}", ()),
-    (rf"^(protection|guard|guard-not-acting|commit-wait):|^commit-wait/\S+ {Phrase.GOES_ON}", _ANY),
-    (f"^store/|^store-room/.* {Phrase.STORE_FULL}|^store-key/", (Origin.STORES,)),
-    (f"^loss-unknown: .*{Phrase.CANNOT_READ}", (Origin.STORES,)),
-    (r"^files/\S+/failing: .*stores", (Origin.STORES, Origin.LINE)),
-    (r"^files/\S+/(lag|pending|starting|not-awaited):", _ANY),
-    (rf"^files/\S+/follows: files \S+ {Phrase.FILES_NOT_AWAITED}", _ANY),
-    (f"^files-agent/|^commit-wait/.*{Phrase.AGENT}", (*_STORES_OR_DATABASE, Origin.SERVICE, Origin.AGENT)),
-    (f"^commit-wait/.*({Phrase.NOT_STREAMING}|{Phrase.NOT_CONFIRMED})", _ANY),
-    (
-        f"^leader: .*({Phrase.SILENT}|{Phrase.NOT_REPORTED}|{Phrase.UNKNOWN}|{Phrase.NEW_EPOCH})",
-        (*_STORES_OR_DATABASE, Origin.SERVICE),
-    ),
-    (f"^(snapshot: a snapshot {Phrase.OVERDUE}|snapshot-pending:)", _STORES_OR_DATABASE),
-    (r"^line-slow:", (Origin.LINE,)),
-)
-# Of the findings that show one origin, these say the most.
-_BEST_WITNESSES: Final = ("stores", "spool", "store-room", "store", "primary", "leader", "files-agent", "commit-wait")
-_NEED_THE_LOG: Final = frozenset({"store", "snapshot", "scrub", "drill", "loss-unknown", "files"})  # kinds
-_NO_ROOM: Final = re.compile(r"only ([\d.]+ k?B free|1?\d\.\d MB free|0 more files)")
-_SHARED_SUBJECTS: Final = {"store-room": "store", "store-key": "store", "alerts-unreachable": "alerts"}
-
-
 def events_of(findings: Iterable[Finding]) -> tuple[Event, ...]:
     """Group the faults by their cause. Each fault is in one event, and the events keep the order of the faults."""
     faults = list(dict.fromkeys(each for each in findings if each.is_fault))
@@ -100,29 +73,60 @@ def events_of(findings: Iterable[Finding]) -> tuple[Event, ...]:
     groups: dict[str, list[Finding]] = {}
     for fault in faults:
         own = shown[fault] if shown[fault] in origins else None
-        explaining = next((each for each in origins if each in _explanations(fault)), None)
+        explaining = next((each for each in origins if each in fault.explained_by), None)
         groups.setdefault(own or explaining or _subject_among(fault, faults), []).append(fault)
     return tuple(event for key, members in groups.items() for event in _events(key, members, shown))
 
 
+def what_happened(event: Event) -> str:
+    """Say the cause in one clause, in a newcomer's words. For an outage, leave out what it does to commits."""
+    cause = event.cause
+    if not event.is_outage or cause.id == ERASED:
+        return cause.plain.text
+    if event.origin is Origin.STORES:
+        failed = sorted({name for each in event.findings for name in each.failed_stores})
+        full = sorted({name for each in event.findings if each.kind == "store-room" for name in each.failed_stores})
+        if len(full) > 1:
+            return f"the stores {together(full)} are full"
+        if len(failed) > 1:
+            return f"the stores {together(failed)} are unavailable"
+    return cause.plain_failure or cause.plain.text
+
+
+def with_one_restart(event: Event) -> Event:
+    """Merge the findings about processes with outdated settings, if one restart ends them all."""
+    if not event.consequences or len({each.remedy for each in event.findings}) > 1:
+        return event
+    if any(each.kind != "settings-outdated" or not each.names for each in event.findings):
+        return event
+    changes = tuple(dict.fromkeys(name for each in event.findings for name in each.names))
+    cause = f"Threefold on {event.cause.host} has started before a change of {', '.join(changes)}"
+    return Event(replace(event.cause, cause=cause, plain_cause="", names=changes))
+
+
 def interrupts(finding: Finding) -> bool:
     """Decide whether a finding says that new changes are not saved or not protected, or that this is unknown."""
-    return finding.severity.rank > Severity.WARNING.rank and _OF_COMMITS.fullmatch(finding.id) is not None
+    is_failing_set = finding.kind == "files" and finding.id.endswith("/failing")
+    return _is_grave(finding) and (finding.kind in _OF_COMMITS or is_failing_set)
+
+
+def _is_grave(finding: Finding) -> bool:
+    return finding.severity.rank > Severity.WARNING.rank
 
 
 def is_symptom(finding: Finding) -> bool:
     """Decide whether a finding says only that commits are affected, and not why."""
-    return _explanations(finding) == _ANY
+    return finding.explained_by == ANY_ORIGIN
 
 
 def is_full_disk(finding: Finding) -> bool:
     """Decide whether a disk is so full that it can have stopped PostgreSQL, which needs 16 MB for a file of WAL."""
-    return finding.kind in {"own-disk", "primary-disk"} and _NO_ROOM.search(finding.cause) is not None
+    return Trait.DISK_FULL in finding.traits
 
 
 def subject_of(finding: Finding) -> str:
     """Name what a finding is about. Findings about one store, one disk or one change of the settings share a name."""
-    if ON_OWN_DISK in finding.text:
+    if Trait.ON_OWN_DISK in finding.traits:
         return "own-disk"
     if finding.kind in {"settings-outdated", "clock"}:
         return finding.kind
@@ -133,8 +137,9 @@ def subject_of(finding: Finding) -> str:
 
 def _subject_among(fault: Finding, faults: Sequence[Finding]) -> str:
     """Return a fault's subject. The forecast that a disk will be full belongs to a disk that already is."""
-    is_forecast = fault.id == "slots" and Phrase.FILLS_DISK in fault.text
-    return subject_of(next(filter(is_full_disk, faults), fault) if is_forecast else fault)
+    if Trait.FILLS_DISK in fault.traits:
+        return subject_of(next(filter(is_full_disk, faults), fault))
+    return subject_of(fault)
 
 
 def _origin_shown_by(fault: Finding, faults: Sequence[Finding]) -> Origin | None:
@@ -142,18 +147,14 @@ def _origin_shown_by(fault: Finding, faults: Sequence[Finding]) -> Origin | None
     if _is_failed_store(fault):
         failed = {each.id.partition("/")[2] for each in faults if _is_failed_store(each)}
         return Origin.STORES if len(failed) >= QUORUM else None
-    if fault.origin is not None:
-        return fault.origin
-    if not interrupts(fault):
-        return None
-    return next((origin for origin, sign in _SIGNS if re.search(sign, _line(fault))), None)
+    return fault.origin if _is_grave(fault) else None
 
 
 def _is_failed_store(fault: Finding) -> bool:
     """Decide whether a fault says that one store takes no commits."""
     if fault.kind == "store-room":
-        return Phrase.STORE_FULL in fault.text
-    return fault.kind == "store" and " is behind" not in fault.text
+        return bool(fault.failed_stores)
+    return fault.kind == "store" and Trait.BEHIND not in fault.traits
 
 
 def _root_origins(shown: dict[Finding, Origin | None]) -> list[Origin]:
@@ -161,14 +162,9 @@ def _root_origins(shown: dict[Finding, Origin | None]) -> list[Origin]:
     roots: list[Origin] = []
     for origin in Origin:
         witnesses = (fault for fault, each in shown.items() if each is origin)
-        if any(set(roots).isdisjoint(_explanations(each)) for each in witnesses):
+        if any(set(roots).isdisjoint(each.explained_by) for each in witnesses):
             roots.append(origin)
     return roots
-
-
-def _explanations(fault: Finding) -> tuple[Origin, ...]:
-    """Return the parts whose failure would cause this fault."""
-    return fault.explained_by or next((origins for sign, origins in _EXPLANATIONS if re.search(sign, _line(fault))), ())
 
 
 def _events(key: str, members: Sequence[Finding], shown: dict[Finding, Origin | None]) -> list[Event]:
@@ -192,8 +188,3 @@ def _rank_as_witness(fault: Finding) -> tuple[bool, int]:
     place = _BEST_WITNESSES.index(fault.kind) if fault.kind in _BEST_WITNESSES else len(_BEST_WITNESSES)
     is_summary = fault.kind in {"protection", "guard"}
     return is_summary or fault.severity is not Severity.CRITICAL, place
-
-
-def _line(fault: Finding) -> str:
-    """Return the text in which the rules search."""
-    return f"{fault.id}: {fault.text}"

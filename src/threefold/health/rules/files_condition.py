@@ -7,7 +7,7 @@ commits wait for its agent, the agent waits for the set, and no file of the set 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from enum import StrEnum
@@ -15,7 +15,17 @@ from typing import Final
 
 from threefold.health.rules.protection import Assessment, Commits, Protection, state_of
 from threefold.kernel.majority import STORES
-from threefold.kernel.output.finding import Finding, Phrase, Severity, gravest_first
+from threefold.kernel.output.finding import (
+    ANY_ORIGIN,
+    WHAT_STOPS_AN_AGENT,
+    Finding,
+    Origin,
+    Severity,
+    Trait,
+    gravest_first,
+)
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command, FreeText, Remedy
 from threefold.kernel.output.words import plural, size
 from threefold.protect.primary import manager_advice
 from threefold.protect.primary.agent_links import AgentLink, agent_command
@@ -128,14 +138,10 @@ def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondit
     if left is None or left.running:
         return replace(condition, restore=left)
     text = f"files {condition.wanted.name}: their restore was interrupted, {describe_left(left)}"
-    hint = left.command or "run the same `threefold recover` command again"
-    faults = {
-        **condition.faults,
-        FilesProblemKind.RESTORE_INTERRUPTED: Finding(
-            fault_id(condition.wanted.name, FilesProblemKind.RESTORE_INTERRUPTED), Severity.WARNING, text, hint
-        ),
-    }
-    return replace(condition, faults=faults, restore=left)
+    hint = FreeText(left.command) or "run the same `threefold recover` command again"
+    kind = FilesProblemKind.RESTORE_INTERRUPTED
+    fault = Finding(fault_id(condition.wanted.name, kind), Severity.WARNING, text, hint)
+    return replace(condition, faults={**condition.faults, kind: fault}, restore=left)
 
 
 def with_lost_data(condition: SetCondition, reasons: Sequence[Finding]) -> SetCondition:
@@ -153,44 +159,42 @@ def describe_left(left: RestoreLeft) -> str:
 
 def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime) -> SetCondition:
     """Judge one set of files. Its agent must be connected, reach the stores, run, and report the set."""
-    (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
+    beacon, certain = seen
+    agent = f"the files agent {wanted.standby}"
+
+    def about_agent(severity: Severity, text: str, remedy: str = "") -> Finding:
+        return Finding(agent_id(wanted.standby), severity, text, remedy, explained_by=WHAT_STOPS_AN_AGENT)
+
+    def failing(text: str, remedy: str, explained_by: tuple[Origin, ...] = ()) -> SetCondition:
+        name = fault_id(wanted.name, FilesProblemKind.FAILING)
+        fault = Finding(name, Severity.CRITICAL, f"files {wanted.name}: {text}", remedy, explained_by=explained_by)
+        return SetCondition(wanted, True, {FilesProblemKind.FAILING: fault})
+
+    # What the primary shows.
     if commits.agents is None:
-        text = f"{Phrase.UNKNOWN} {agent} runs: the primary does not show its standbys"
-        return SetCondition(
-            wanted, None, {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold check")}
-        )
+        text = f"unknown whether {agent} runs: the primary does not show its standbys"
+        return SetCondition(wanted, None, {Cause.UNKNOWN: about_agent(Severity.UNKNOWN, text, Command("check"))})
     link = next((each for each in commits.agents if each.name == wanted.standby), None)
     if link is None:
         return SetCondition(wanted, False, {Cause.NO_AGENT: _absent(wanted.standby, seen)})
     if link.cut_off:
-        text = f"files {wanted.name}: {agent} cannot write to two stores"
-        reason = Finding(
-            fault_id(wanted.name, FilesProblemKind.FAILING),
-            Severity.CRITICAL,
-            text,
-            "check the stores from the agent's host",
-        )
-        return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
+        remedy = "check the stores from the agent's host"
+        return failing(f"{agent} cannot write to two stores", remedy, explained_by=(Origin.STORES, Origin.LINE))
+
+    # What the agent's beacon shows.
     if not certain:
-        text = f"{Phrase.STATE_OF} {agent} is unknown: {Phrase.TOO_FEW_STORES}"
-        return SetCondition(
-            wanted,
-            True,
-            {Cause.UNKNOWN: Finding(agent_id(wanted.standby), Severity.UNKNOWN, text, "threefold store status")},
-        )
+        text = f"the state of {agent} is unknown: too few stores answer"
+        return SetCondition(wanted, True, {Cause.UNKNOWN: about_agent(Severity.UNKNOWN, text, Command("store status"))})
     if beacon is None or beacon.state != "running":
-        text = f"{agent} is starting" + (f": {beacon.reason}" if beacon and beacon.state == "waiting" else "")
-        return SetCondition(wanted, True, {Cause.STARTING: Finding(agent_id(wanted.standby), Severity.WARNING, text)})
+        why = f": {beacon.reason}" if beacon and beacon.state == "waiting" else ""
+        starting = about_agent(Severity.WARNING, f"{agent} is starting{why}")
+        starting = replace(starting, plain_cause=f"{agent} is starting{plain_terms(why)}")
+        return SetCondition(wanted, True, {Cause.STARTING: starting})
     status = next((each for each in beacon.sets if each.name == wanted.name), None)
     if status is None:
-        text = f"files {wanted.name}: {agent} runs with other settings, and does not store them"
-        reason = Finding(
-            fault_id(wanted.name, FilesProblemKind.FAILING),
-            Severity.CRITICAL,
-            text,
-            f"give the agent on {beacon.host} these settings, and restart it",
-        )
-        return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
+        remedy = f"give the agent on {beacon.host} these settings, and restart it"
+        return failing(f"{agent} runs with other settings, and does not store them", remedy)
+
     condition = replace(_of_running(wanted, status, link, commits, now), host=beacon.host)
     if wanted.waits and link.awaited:
         condition = replace(condition, backlog=awaited_backlog(beacon, now))
@@ -209,7 +213,7 @@ def _with_time_to_go(condition: SetCondition, beacon: AgentStatus) -> SetConditi
     faults = dict(condition.faults)
     if beacon.line_rate and (pending := faults.get(Cause.PENDING)):
         seconds = STORES * sum(each.pending_bytes for each in beacon.sets) / beacon.line_rate
-        faults[Cause.PENDING] = replace(pending, cause=f"{pending.cause}; the line needs {roughly(seconds)}")
+        faults[Cause.PENDING] = pending.extended(after=f"; the line needs {roughly(seconds)}")
     return replace(condition, faults=faults)
 
 
@@ -217,13 +221,29 @@ def _absent(standby: str, seen: BeaconSeen) -> Finding:
     """Explain that new files are unprotected because their agent is not connected, using its last beacon."""
     beacon, certain = seen
     if beacon is None:
-        how = "has not run yet" if certain else "is not connected"
+        how = plain_how = "has not run yet" if certain else "is not connected"
     elif beacon.state == "waiting":
         how = f"on {beacon.host} was last seen waiting ({beacon.reason})"
+        plain_how = f"on {beacon.host} was last seen waiting ({plain_terms(beacon.reason)})"
     else:
-        how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
-    text = f"new files are not protected: the files agent {standby} {how}"
-    return Finding(agent_id(standby), Severity.CRITICAL, text, f"on the host with the files: {agent_command(standby)}")
+        how = plain_how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
+    remedy = Remedy("on the host with the files: ", agent_command(standby))
+    agent = f"the files agent {standby}"
+    return absent_agent(standby, f"{agent} {how}", remedy, plain_why=f"{agent} {plain_how}")
+
+
+def absent_agent(standby: str, why: str, remedy: str, *, plain_why: str = "") -> Finding:
+    """Report that new files are not protected, because the agent with this standby name does not run."""
+    failure = Finding(
+        agent_id(standby),
+        Severity.CRITICAL,
+        why,
+        remedy,
+        origin=Origin.AGENT,
+        explained_by=WHAT_STOPS_AN_AGENT,
+        plain_cause=plain_why,
+    )
+    return failure.within("new files are not protected: ")
 
 
 def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits, now: datetime) -> SetCondition:
@@ -232,38 +252,52 @@ def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: 
     synchronous = wanted.waits and status.waits and link.awaited and holds_commits
     starting = status.starting or not link.confirms
     pending_s = _age_s(status.pending_since, now) if status.pending_files else None
-    delay_s = 0.0 if synchronous else max(status.scan_seconds + status.store_seconds, link.lag_s)
-    faults = dict(_problems(status))
+
+    faults = _problems(status)
+    # No time limits the loss while some files were never stored, or cannot be.
     unlimited = starting or (status.first_copy and pending_s is not None) or not _HARMLESS.issuperset(faults)
     if pending_s is not None:
-        faults[Cause.PENDING] = Finding(
-            fault_id(wanted.name, Cause.PENDING), Severity.WARNING, _describe_pending(status), since_s=pending_s
-        )
+        pending = _delay(wanted, Cause.PENDING, _describe_pending(status))
+        traits = (Trait.FIRST_COPY,) if status.first_copy else ()
+        faults[Cause.PENDING] = replace(pending, since_s=pending_s, traits=traits)
     elif starting:
-        faults[Cause.STARTING] = Finding(
-            fault_id(wanted.name, Cause.STARTING),
-            Severity.WARNING,
-            "the first scan since the agent's start is not finished",
+        faults[Cause.STARTING] = _delay(
+            wanted, Cause.STARTING, "the first scan since the agent's start is not finished"
         )
     if not synchronous:
-        faults |= [_not_waiting(wanted, status, link, commits)]
+        kind, fault = _not_waiting(wanted, status, link, commits)
+        faults[kind] = fault
+
+    delay_s = 0.0 if synchronous else max(status.scan_seconds + status.store_seconds, link.lag_s)
     rpo_s = max(delay_s, pending_s or 0.0)
     measured = rpo_s > 0 or (synchronous and pending_s is None)
-    named = {kind: replace(each, cause=f"files {wanted.name}: {each.cause}") for kind, each in faults.items()}
-    return SetCondition(wanted, True, named, status, "", synchronous, rpo_s if measured and not unlimited else None)
+    return SetCondition(
+        wanted=wanted,
+        runs=True,
+        faults={kind: each.extended(f"files {wanted.name}: ") for kind, each in faults.items()},
+        status=status,
+        synchronous=synchronous,
+        rpo_s=rpo_s if measured and not unlimited else None,
+    )
 
 
-def _problems(status: SetStatus) -> Iterator[tuple[str, Finding]]:
+def _delay(wanted: WantedSet, cause: Cause, text: str, remedy: str = "") -> Finding:
+    """Report that files reach the stores later than their commits. Any outage explains that."""
+    return Finding(fault_id(wanted.name, cause), Severity.WARNING, text, remedy, explained_by=ANY_ORIGIN)
+
+
+def _problems(status: SetStatus) -> dict[str, Finding]:
     """Turn the problems that an agent reports about a set into one reason for each kind of problem."""
+    reasons = {}
     for kind in dict.fromkeys(each.kind for each in status.problems):
         of_kind = [each for each in status.problems if each.kind == kind]
-        severity = Severity.CRITICAL if kind == FilesProblemKind.FAILING else Severity.WARNING
-        yield (
-            kind,
-            Finding(
-                fault_id(status.name, kind), severity, "; ".join(each.message for each in of_kind), of_kind[0].hint
-            ),
+        reasons[kind] = replace(
+            of_kind[0],
+            id=fault_id(status.name, kind),
+            cause="; ".join(each.cause for each in of_kind),
+            plain_cause="; ".join(each.plain.cause for each in of_kind),
         )
+    return reasons
 
 
 def _describe_pending(status: SetStatus) -> str:
@@ -277,20 +311,17 @@ def _describe_pending(status: SetStatus) -> str:
 
 def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Finding]:
     """Return the cause and the reason for a set whose files commits do not wait for, with a remedy if one exists."""
-    text = Phrase.FILES_NOT_AWAITED
-    if not status.waits:
-        return Cause.FOLLOWS, Finding(
-            fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, f"they are scanned, and {text}"
-        )
+    text = "commits do not wait for them"
+    if not status.waits:  # the settings say so, and no outage is the cause
+        name = fault_id(wanted.name, Cause.FOLLOWS)
+        return Cause.FOLLOWS, Finding(name, Severity.WARNING, f"they are scanned, and {text}")
     if not wanted.waits or link.awaited:  # a managed source, or a reason that applies to the database as well
-        return Cause.FOLLOWS, Finding(fault_id(wanted.name, Cause.FOLLOWS), Severity.WARNING, text)
-    ready = link.confirms and commits.wanted_names
-    hint = (
-        manager_advice.hint(commits.manager, {manager_advice.NAMES: commits.wanted_names})
-        if ready
-        else "threefold check"
-    )
-    return Cause.NOT_AWAITED, Finding(fault_id(wanted.name, Cause.NOT_AWAITED), Severity.WARNING, text, hint)
+        return Cause.FOLLOWS, _delay(wanted, Cause.FOLLOWS, text)
+
+    hint: str = Command("check")
+    if link.confirms and commits.wanted_names:
+        hint = manager_advice.hint(commits.manager, {manager_advice.NAMES: commits.wanted_names})
+    return Cause.NOT_AWAITED, _delay(wanted, Cause.NOT_AWAITED, text, hint)
 
 
 def _age_s(at: str, now: datetime) -> float:

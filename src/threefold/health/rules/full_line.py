@@ -10,8 +10,8 @@ from dataclasses import replace
 
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
-from threefold.kernel.output.finding import Finding, Severity
-from threefold.protect.primary.commit_wait import WAIT, Effect, effect_of, stalled_agent
+from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
+from threefold.protect.primary.commit_wait import Effect, effect_of, waiting_for
 from threefold.protect.reports.line_report import FULL, Backlog, LineReport, remedy_for
 
 
@@ -30,7 +30,8 @@ def line_finding(line: LineReport, files: Sequence[SetCondition], commits: Commi
         return Finding(FULL, Severity.NOTE, line.text) if line.text else None
     text = backlog.text if has_files else line.text
     commits_return = any(effect_of(each) is Effect.UNCONFIRMED for each in commits.problems or ())
-    return Finding(FULL, Severity.CRITICAL, text if commits_return else WAIT + text, remedy_for(backlog))
+    full = Finding(FULL, Severity.CRITICAL, text, remedy_for(backlog), origin=Origin.LINE)
+    return full if commits_return else waiting_for(full)
 
 
 def whole_backlog(line: LineReport, files: Sequence[SetCondition]) -> Backlog | None:
@@ -48,8 +49,10 @@ def without_busy_agents(commits: Commits, files: Sequence[SetCondition]) -> Comm
     """Remove the problem that an agent has stopped confirming, if it is sending the files that commits wait for."""
     if not commits.problems:
         return commits
-    explained = {stalled_agent(each.wanted.standby) for each in files if each.backlog}
-    problems = tuple(each for each in commits.problems if each.cause.removeprefix(WAIT) not in explained)
+    busy = {each.wanted.standby for each in files if each.backlog}
+    problems = tuple(
+        each for each in commits.problems if Trait.STALLED not in each.traits or busy.isdisjoint(each.names)
+    )
     return replace(commits, problems=problems)
 
 

@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from threefold.health.rules.files_condition import Cause, SetCondition, WantedSet, agent_id, with_restore
+from threefold.health.rules.files_condition import Cause, SetCondition, WantedSet, absent_agent, with_restore
 from threefold.kernel.errors import Refused
-from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.files.later.record import restore_left
 from threefold.protect.files.restoring.hold import check_hold, hold_file
 from threefold.settings.sections.sections import Settings
@@ -40,12 +39,7 @@ def with_holds(settings: Settings, sets: Sequence[SetCondition], timeline: int) 
         try:
             check_hold(file, settings.path(Path(each.wanted.path)), timeline, end=False)
         except Refused as error:
-            reason = Finding(
-                agent_id(each.wanted.standby),
-                Severity.CRITICAL,
-                f"new files are not protected: {error.message}",
-                error.hint,
-            )
+            reason = absent_agent(each.wanted.standby, error.message, error.hint)
             return replace(each, faults={Cause.NO_AGENT: reason})
         return each
 

@@ -9,15 +9,13 @@ them.
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from threefold.health.rules.files_condition import SetCondition, with_files
 from threefold.health.rules.full_line import current_line, line_finding, without_busy_agents, without_planned_lag
 from threefold.health.rules.protection import (
-    TAKES_NO_REPORTS,
     Assessment,
     Commits,
     LeaderSeen,
@@ -27,23 +25,28 @@ from threefold.health.rules.protection import (
     state_of,
 )
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Finding, Phrase, Severity, gravest_first
+from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Origin, Severity, Trait, gravest_first
+from threefold.kernel.output.remedy import Command, Remedy, with_commands
 from threefold.kernel.output.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
 from threefold.protect.applications.acceptance import accepts
 from threefold.protect.applications.left_out import LEFT_OUT, LeftOut
 from threefold.protect.primary.active_site import GUARD_SESSION
-from threefold.protect.primary.commit_wait import GOES_ON, START_OTHER, WAIT, Effect, effect_of, guard_stands_in
+from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in, waiting_for
 from threefold.protect.reports.lost_commits import Loss, loss_reasons
 
 _WAITING_S: Final = 2.0  # after a wait this long while another fault exists, commits are reported as waiting
-_PROTECT: Final = re.compile(r"threefold protect(?! --)")
-_FILES_AGENT: Final = re.compile(r"threefold files run(?: --standby \w+)?")
 _UNKNOWN_LOSSES: Final = Finding(
     "loss-unknown",
     Severity.UNKNOWN,
-    f"unknown whether the primary lacks confirmed commits: {Phrase.CANNOT_READ} the earlier parts of the log",
-    "threefold list",
+    "unknown whether the primary lacks confirmed commits: cannot read the earlier parts of the log",
+    Command("list"),
+    explained_by=(Origin.STORES,),
+)
+_NO_CONFIRMATION: Final = waiting_for(
+    Finding(
+        "commit-wait", Severity.CRITICAL, "the primary gets no confirmation", Command("check"), explained_by=ANY_ORIGIN
+    )
 )
 
 
@@ -66,16 +69,26 @@ class Setup:
     limit_s: float | None = None
     protect: str = ""
     files: str = ""
-    guard: str = "threefold guard"
-    go_on: str = "threefold guard --now"
-    release: str = "threefold down --release"
+    guard: str = Command("guard")
+    go_on: str = Command("guard", "--now")
+    release: str = Command("down", "--release")
     has_spool: bool = False
 
     @property
     def way_out(self) -> str:
         """Return the advice for waiting commits: the commands that suspend the protection, or end it."""
-        go_on = f"to go on unprotected until the protection is back: {self.go_on}\n" if self.go_on else ""
-        return f"{go_on}to end the protection for good: {self.release}"
+        go_on = self.go_on and Remedy("to go on unprotected until the protection is back: ", self.go_on)
+        return Remedy.of_steps(go_on, Remedy("to end the protection for good: ", self.release))
+
+    def for_user(self, remedy: str) -> str:
+        """Return a remedy with the commands with which this user starts the DRaaS server and the files agents."""
+        return with_commands(remedy, self._start_for)
+
+    def _start_for(self, command: Command) -> str:
+        if command.verb == "files run":
+            return self.files
+        # With an option such as --take-over, the command does more than the service would.
+        return self.protect if command.verb == "protect" and not command.arguments else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,24 +152,36 @@ def judge(core: Core, around: Surroundings) -> Health:
     core = replace(
         core, commits=without_busy_agents(core.commits, around.files), stores=without_planned_lag(core.stores, line)
     )
+
+    # The path of a commit.
     commits = _of_commits(core, [each for each in of_line if each.is_fault], around.setup)
-    commits = _with_erased_stores(_with_full_stores(commits, around.faults), around.erased, core)
+    commits = _with_full_stores(commits, around.faults)
+    commits = _with_erased_stores(commits, around.erased, core)
+
+    # The findings of the checks and the sites, unless the settings accept them.
     findings = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
     of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
     accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
     faults = [each for each in findings if each.is_fault and each not in accepted]
-    database = degraded(commits, [each for each in faults if each.severity is not Severity.CRITICAL])
-    database = around.copy.added_to(database) if around.copy else database
-    several = [
-        Finding("writable-servers", Severity.CRITICAL, each.message, each.hint)
-        for each in filter(None, [conflict(around.hosts)])
-    ]
-    added = several + ([_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses))
-    whole = _lacking(with_files(database, [_without(each, accepted) for each in around.files]), around.left_out)
     critical = [each for each in faults if each.severity is Severity.CRITICAL]
+
+    # The wider scopes: the database, and then its files too.
+    database = degraded(commits, [each for each in faults if each not in critical])
+    if around.copy:
+        database = around.copy.added_to(database)
+    whole = with_files(database, [_without(each, accepted) for each in around.files])
+    whole = _lacking(whole, around.left_out)
+
+    # Two writable servers and lost commits precede the other reasons of their severity.
+    several = []
+    if error := conflict(around.hosts):
+        several.append(
+            Finding("writable-servers", Severity.CRITICAL, error.message, error.hint, traits=(Trait.SEVERAL_PRIMARIES,))
+        )
+    losses = [_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses)
     return Health(
-        whole=_concluded(_with(_followed_by(whole, critical), added), core, around),
-        database=_concluded(_with(_followed_by(database, critical), added), core, around),
+        whole=_concluded(_with(_followed_by(whole, critical), several + losses), core, around),
+        database=_concluded(_with(_followed_by(database, critical), several + losses), core, around),
         commits=_concluded(_with(commits, several), core, around),
         accepted=accepted,
         acceptable=tuple(faults),
@@ -166,16 +191,17 @@ def judge(core: Core, around: Surroundings) -> Health:
 
 def _with_full_stores(commits: Assessment, faults: Sequence[Finding]) -> Assessment:
     """Name the full stores in place of a silent leader, which cannot report through them."""
-    full = [each for each in faults if each.consequence == TAKES_NO_REPORTS]
+    full = [each for each in faults if each.kind == "store-room" and each.failed_stores]
     if len(full) < QUORUM:
         return commits
 
     def explained(reason: Finding) -> Finding:
         """Return the reason with its cause, if it is about the leader's silence."""
-        if not reason.cause.startswith(Phrase.SILENT):
+        if Trait.SILENT not in reason.traits:
             return reason
-        wait = WAIT if _says_that_commits_wait(reason) else ""
-        return replace(reason, cause=f"{wait}{len(full)} {Phrase.STORES_FULL}", remedy=full[0].remedy)
+        text = f"{len(full)} stores are full"
+        cause = Finding(reason.id, reason.severity, text, full[0].remedy, since_s=reason.since_s, origin=Origin.STORES)
+        return waiting_for(cause) if _blocks_commits(reason) else cause
 
     return replace(commits, reasons=tuple(map(explained, commits.reasons)))
 
@@ -219,8 +245,14 @@ def missing_guard(commits: Commits, setup: Setup) -> Finding | None:
         return None
     text = f"commits would wait longer than max_wait, {exact_duration(setup.limit_s)}"
     if commits.guard:
-        return Finding("guard-absent", Severity.WARNING, f"{text}: the guard is held back", "its log has the reason")
-    return Finding("guard-absent", Severity.WARNING, f"{text}: no guard is connected to the primary", setup.guard)
+        cause = f"{text}: the guard is held back"
+        plain_cause = f"{text}: the service that limits the wait is held back"
+        remedy = "its log has the reason"
+    else:
+        cause = f"{text}: no guard is connected to the primary"
+        plain_cause = f"{text}: the service that limits the wait is not connected to the primary"
+        remedy = setup.guard
+    return Finding("guard-absent", Severity.WARNING, cause, remedy, traits=(Trait.UNGUARDED,), plain_cause=plain_cause)
 
 
 def _lacking(assessment: Assessment, left_out: Sequence[LeftOut]) -> Assessment:
@@ -250,12 +282,11 @@ def _of_commits(core: Core, full_line: Sequence[Finding], setup: Setup) -> Asses
         found = _with(found, full_line)
     if core.held_back is not None:
         found = Assessment(Protection.UNPROTECTED, False, (core.held_back, *found.reasons))
-    unexplained = not found.holds and not any(map(_says_that_commits_wait, found.reasons))
-    if unexplained and core.commits.waiting_s >= _WAITING_S and _only_stores_confirm(core):
-        return _with(
-            found,
-            [Finding("commit-wait", Severity.CRITICAL, f"{WAIT}the primary gets no confirmation", "threefold check")],
-        )
+
+    # A statement may wait for a reason that concerns only its own role.
+    is_explained = any(_blocks_commits(each) or Trait.FOREIGN_WAIT in each.traits for each in found.reasons)
+    if not found.holds and not is_explained and core.commits.waiting_s >= _WAITING_S and _only_stores_confirm(core):
+        return _with(found, [_NO_CONFIRMATION])
     return found
 
 
@@ -273,21 +304,52 @@ def _with(assessment: Assessment, reasons: Sequence[Finding]) -> Assessment:
 
 def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Assessment:
     """Finish an assessment: say whether users can still save, and put this setup's commands into the hints."""
+    setup = around.setup
     goes_on = core.only is None and guard_stands_in(core.commits.problems)
-    reasons = tuple(
-        with_users_commands(each, around.setup) for each in (_going_on if goes_on else iter)(assessment.reasons)
+    reasons = [replace(each, remedy=setup.for_user(each.remedy)) for each in assessment.reasons]
+    if goes_on:  # the other reasons are its causes
+        reasons.sort(key=lambda each: Trait.GOES_ON not in each.traits)
+
+    waits = [each for each in reasons if _blocks_commits(each)]
+    concluded = replace(
+        assessment,
+        reasons=tuple(reasons),
+        # With a managed source, the application commits elsewhere.
+        nobody_can_save=around.copy is None and _nobody_can_save(waits, core),
+        goes_on=goes_on,
     )
-    waits = [each for each in reasons if _says_that_commits_wait(each)]
-    # With a managed source, the application commits elsewhere.
-    stopped = bool(waits) and core.only is None and _only_stores_confirm(core) and around.copy is None
-    for_us = any(not each.remedy.startswith(START_OTHER) for each in waits) or _has_lost_leader(core)
-    way_out = _way_out(core.commits, around.setup) if for_us else ""
-    return replace(assessment, reasons=reasons, nobody_can_save=stopped, goes_on=goes_on, way_out=way_out)
+
+    waits_for_us = not goes_on and any(Trait.FOREIGN_WAIT not in each.traits for each in waits)
+    if not (waits_for_us or _has_lost_leader(core)):
+        return concluded
+    if setup.limit_s is None or core.commits.guard != GUARD_SESSION:
+        return replace(concluded, way_out=setup.way_out)
+    by_itself = f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}"
+    return replace(concluded, way_out=Remedy.of_steps(by_itself, setup.way_out), goes_on_after_s=setup.limit_s)
 
 
-def _says_that_commits_wait(reason: Finding) -> bool:
-    """Decide by its text whether a reason reports that commits are blocked."""
-    return reason.severity is Severity.CRITICAL and "commits wait" in reason.text
+def _blocks_commits(reason: Finding) -> bool:
+    """Decide whether a reason blocks commits, and was measured to do so for more than a moment."""
+    return reason.blocks_commits and reason.severity is Severity.CRITICAL
+
+
+def _nobody_can_save(waits: Sequence[Finding], core: Core) -> bool:
+    """Decide whether no commit returns. ``waits`` are the reasons that block commits."""
+    problems = core.commits.problems
+    if core.only is not None or problems is None:
+        return False
+    # Neither the guard nor the spool helps against what is not Threefold's.
+    if any(Trait.FOREIGN_WAIT in each.traits for each in waits):
+        return True
+    if any(effect_of(each) is Effect.UNCONFIRMED for each in problems):
+        return False
+    if _spools(core.leader):  # it replaces the stores, but not a files agent that the primary waits for
+        return any(each.kind == "commit-wait" for each in waits)
+    return bool(waits)
+
+
+def _spools(leader: LeaderSeen | None) -> bool:
+    return leader is not None and leader.lives and leader.state == "spooling"
 
 
 def _only_stores_confirm(core: Core) -> bool:
@@ -295,33 +357,12 @@ def _only_stores_confirm(core: Core) -> bool:
 
     That is so if the primary has answered, and neither it, a guard nor a spool confirms commits without the stores.
     """
-    problems, leader = core.commits.problems, core.leader
-    spools = leader is not None and leader.lives and leader.state == "spooling"
-    return problems is not None and not spools and not any(effect_of(each) is Effect.UNCONFIRMED for each in problems)
+    problems = core.commits.problems
+    if problems is None or _spools(core.leader):
+        return False
+    return not any(effect_of(each) is Effect.UNCONFIRMED for each in problems)
 
 
 def _has_lost_leader(core: Core) -> bool:
     """Decide whether no leader reports, although the last leader saw that commits wait for it."""
     return core.only is not None and core.only.severity is Severity.CRITICAL and _only_stores_confirm(core)
-
-
-def _going_on(reasons: Sequence[Finding]) -> Iterator[Finding]:
-    """Reword the reasons for the time in which the guard confirms commits, and put the guard's reason first.
-
-    The other reasons are its causes, so they lose their prefix "commits wait".
-    """
-    for each in sorted(reasons, key=lambda reason: reason.text != GOES_ON):
-        yield each if each.remedy.startswith(START_OTHER) else replace(each, cause=each.cause.removeprefix(WAIT))
-
-
-def _way_out(commits: Commits, setup: Setup) -> str:
-    """Return the advice on how work can go on while commits wait, including when a guard will end the wait."""
-    if setup.limit_s is None or commits.guard != GUARD_SESSION:
-        return setup.way_out
-    return f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}\n{setup.way_out}"
-
-
-def with_users_commands(reason: Finding, setup: Setup) -> Finding:
-    """Replace the commands in a reason's hint by those with which this user starts the DRaaS server and the agent."""
-    hint = _PROTECT.sub(lambda found: setup.protect or found[0], reason.remedy)
-    return replace(reason, remedy=_FILES_AGENT.sub(lambda found: setup.files or found[0], hint))

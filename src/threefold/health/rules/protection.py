@@ -10,22 +10,25 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import STORES_OR_DATABASE, WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity, Trait
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.cluster_manager import Manager
-from threefold.protect.primary.commit_wait import WAIT, Effect, effect_of
+from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in, waiting_for
+from threefold.protect.reports.leader_beacon import LEADER_SILENT_S
 from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.store_writes import STALE_S
 from threefold.storage.quorum.constants import QUORUM, STORES
 
-# A leader whose last report is older than this is silent. It reports every two seconds.
-LEADER_SILENT_S: Final = 10.0
 _DAY_S: Final = 86400.0
 _EPOCH_BEGINS_S: Final = 5.0
-_UNTIL_ONE_RUNS: Final = ": commits wait until one runs"
-START_HINT: Final = "if this lasts, see its log and `threefold store status`"
+START_HINT: Final = Remedy("if this lasts, see its log and ", Command("store status").quoted)
+_PROTECT: Final = Command("protect")
+_STORE_STATUS: Final = Command("store status")
+_PLAIN_STATES: Final = {"not voting": "does not count for commits", "filling": "is receiving its copy"}  # of a store
 _VOTING: Final = frozenset({"voting", "behind"})
 
 
@@ -65,7 +68,8 @@ class LeaderSeen:
 
     It reported ``state`` and ``reason`` ``age_s`` seconds ago; that is None if the clocks differ too much. ``ended``
     says how its process on this machine ended or stopped, and is empty unless that is known. ``unasked`` means that it
-    was idle, its next report is not due, and this process could not wake it.
+    was idle, its next report is not due, and this process could not wake it. ``barred`` says why a catch-up keeps it
+    from leading.
     """
 
     state: str
@@ -74,6 +78,7 @@ class LeaderSeen:
     ended: str = ""
     unasked: bool = False
     line: LineReport | None = None
+    barred: Finding | None = None
 
     @property
     def lives(self) -> bool:
@@ -123,7 +128,7 @@ class Assessment:
     """A state of the protection, with its reasons, the most severe first.
 
     ``protected`` is true only if it was measured that each confirmed commit is on two stores. judgement.py sets the
-    last three fields. ``nobody_can_save`` means that no commit returns, and ``goes_on`` that the guard confirms
+    last four fields. ``nobody_can_save`` means that no commit returns, and ``goes_on`` that the guard confirms
     commits. ``way_out`` says how work can go on without protection, if commits wait for Threefold.
     """
 
@@ -133,6 +138,7 @@ class Assessment:
     nobody_can_save: bool = False
     goes_on: bool = False
     way_out: str = ""
+    goes_on_after_s: float | None = None  # the wait after which the guard acts; ``way_out`` then begins with that
 
     @property
     def holds(self) -> bool:
@@ -158,24 +164,34 @@ def assess(
     ``upgrade`` is a text that says that an upgrade of PostgreSQL is in progress, or "". ``has_spool``: the settings
     allow a spool. ``is_starting`` means that a DRaaS server runs on this machine, and does not lead yet.
     """
-    begins = leader is not None and leader.begins_epoch
-    found = [*_of_commits(commits, begins=begins), *_of_leader(leader, stores, commits), *_of_stores(leader, stores)]
-    if is_starting and (leader is None or not leader.lives):
-        found = list(_while_starting(found, commits))
-    if _may_spool(leader, has_spool=has_spool):
-        found = [_without_wait(each) if each.id in {"stores", "leader"} else each for each in found]
-    if fence := _of_fence(leader):  # the hint to start a DRaaS server would mislead
-        found = [fence, *(each for each in found if each.remedy != "threefold protect" and fence.text not in each.text)]
+    # Whether a failure of the leader or of the stores makes commits wait. Otherwise only the primary can show that.
+    may_wait = not guard_stands_in(commits.problems) and not _may_spool(leader, has_spool=has_spool)
+    is_starting = is_starting and (leader is None or not leader.lives)
+    barred = leader.barred if leader is not None and leader.lives else None
+
+    of_commits = list(_of_commits(commits, begins=leader is not None and leader.begins_epoch))
+    if barred:
+        # The hint to start a DRaaS server would mislead.
+        found = [barred, *(each for each in of_commits if each.remedy != _PROTECT)]
+    elif is_starting:
+        found = [replace(each, remedy=START_HINT) if each.remedy == _PROTECT else each for each in of_commits]
+        found.append(_starting(leader, stores, commits, may_wait=may_wait))
+    else:
+        found = [*of_commits, *_of_leader(leader, stores, commits, may_wait=may_wait)]
+    found += _of_stores(leader, stores, may_wait=may_wait)
+
     if snapshot_pending:
         text = "changes since the new part of the log began cannot be recovered yet: its snapshot is not complete"
-        found.append(Finding("snapshot-pending", Severity.CRITICAL, text, "threefold snapshot"))
-    if upgrade:
         found.append(
-            Finding("upgrade", Severity.WARNING, f"{upgrade}: automatic fail-over is paused", "threefold upgrade check")
+            Finding("snapshot-pending", Severity.CRITICAL, text, Command("snapshot"), explained_by=STORES_OR_DATABASE)
         )
+    if upgrade:
+        text = f"{upgrade}: automatic fail-over is paused"
+        found.append(Finding("upgrade", Severity.WARNING, text, Command("upgrade check")))
     if snapshots == 0:
         text = "no snapshot yet: nothing can be recovered without one"
-        found.append(Finding("snapshot", Severity.WARNING, text, "threefold snapshot"))
+        found.append(Finding("snapshot", Severity.WARNING, text, Command("snapshot")))
+
     reasons = tuple(sorted(found, key=lambda reason: (-reason.severity.rank, reason.since_s is None)))
     protection = state_of(reasons)
     bounded = any(effect_of(each) is Effect.BOUNDED for each in commits.problems or ())
@@ -184,7 +200,6 @@ def assess(
     return Assessment(protection, measured, reasons)
 
 
-TAKES_NO_REPORTS: Final = "it takes no commits, and no reports of the DRaaS server"  # of a full store
 GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 _HELD_BACK: Final = frozenset({Effect.BLOCKED, Effect.BOUNDED})
 _STATES: Final = {
@@ -210,81 +225,145 @@ def _may_spool(leader: LeaderSeen | None, *, has_spool: bool) -> bool:
     return leader.state == "spooling" or (has_spool and leader.state == "streaming")
 
 
-def _without_wait(reason: Finding) -> Finding:
-    """Remove from a reason the conclusion that commits wait."""
-    return replace(reason, cause=reason.cause.removeprefix(WAIT).removesuffix(_UNTIL_ONE_RUNS))
-
-
-def _while_starting(reasons: Iterable[Finding], commits: Commits) -> Iterator[Finding]:
-    """Name the start of a DRaaS server in place of its predecessor's end, and propose no further start."""
-    wait = WAIT if any(effect_of(each) is Effect.BLOCKED for each in commits.problems or ()) else ""
-    for each in reasons:
-        if each.id == "leader":
-            yield replace(each, cause=f"{wait}{Phrase.STARTING}, and does not lead yet", remedy=START_HINT)
-        else:
-            yield replace(each, remedy=START_HINT) if each.remedy == "threefold protect" else each
-
-
-def _of_fence(leader: LeaderSeen | None) -> Finding | None:
-    """Return the reason that a DRaaS server reports while a catch-up keeps it from leading, or None.
-
-    Its beacon states the cause and the way out (protect/leader/heir_admission.py).
-    """
-    if leader is None or not leader.lives or leader.state != "waiting-for-primary":
-        return None
-    text, _, hint = leader.reason.partition("; ")
-    return Finding("leader", Severity.CRITICAL, text, hint) if text.startswith("commits wait: ") else None
-
-
 def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
     """Yield a reason for each problem that the primary reports, or one reason if it cannot be queried.
 
     ``begins`` means that the leader is between two epochs. It is not connected to the primary then, but will be soon,
-    so blocked commits only degrade the state.
+    so commits that wait for it only degrade the state.
     """
     if commits.problems is None:
-        text = f"{Phrase.CANNOT_QUERY}, so it is unknown whether commits wait for the stores: {commits.error}"
-        hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
-        yield Finding("primary", Severity.UNKNOWN, text, hint, since_s=commits.since_s)
+        unknown = "cannot query the primary, so it is unknown whether commits wait for the stores"
+        yield Finding(
+            "primary",
+            Severity.UNKNOWN,
+            f"{unknown}: {commits.error}",
+            Remedy(
+                "is PostgreSQL running, and reachable from here? ", Command("check").quoted, " also tests the login"
+            ),
+            since_s=commits.since_s,
+            origin=Origin.DATABASE,
+            plain_cause=f"{unknown}: {plain_terms(commits.error)}",
+            plain_failure=f"Threefold cannot query PostgreSQL: {plain_terms(commits.error)}",
+        )
     for problem in commits.problems or ():
-        passes = begins and effect_of(problem) is Effect.BLOCKED
+        passes = begins and effect_of(problem) is Effect.BLOCKED and Trait.FOREIGN_WAIT not in problem.traits
         severity = Severity.WARNING if passes else problem.severity
         yield replace(problem, severity=severity, since_s=commits.since_s)
 
 
-def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits) -> Iterator[Finding]:
+def about_server(severity: Severity, state: str, remedy: str = "", **facts: Any) -> Finding:
+    """Report the state of the DRaaS server, such as "was stopped". A newcomer knows that server as "Threefold"."""
+    return Finding("leader", severity, f"the DRaaS server {state}", remedy, plain_cause=f"Threefold {state}", **facts)
+
+
+SERVER_STOPPED: Final = about_server(
+    Severity.CRITICAL, "was stopped", _PROTECT, origin=Origin.SERVICE, traits=(Trait.STOPPED,)
+)
+SERVER_SILENT: Final = about_server(
+    Severity.CRITICAL,
+    "does not report",
+    _PROTECT,
+    origin=Origin.SERVICE,
+    explained_by=WHAT_STOPS_THE_SERVICE,
+    traits=(Trait.SILENT,),
+)
+SERVER_STARTING: Final = about_server(
+    Severity.CRITICAL, "is starting, and does not lead yet", START_HINT, origin=Origin.SERVICE
+)
+
+
+def _starting(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits, *, may_wait: bool) -> Finding:
+    """Name the start of a DRaaS server in place of its predecessor's end, which keeps its severity and its time."""
+    (end,) = _of_leader(leader, stores, commits, may_wait=may_wait)
+    starting = replace(SERVER_STARTING, severity=end.severity, since_s=end.since_s)
+    waits = may_wait and any(each.blocks_commits for each in commits.problems or ())
+    return waiting_for(starting) if waits else starting
+
+
+def _of_leader(
+    leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits, *, may_wait: bool
+) -> Iterator[Finding]:
     """Yield the reason against the DRaaS server, if any: it never ran, has ended, is silent, or does not stream."""
     has_quorum = sum(each.answers for each in stores) >= QUORUM
     if leader is None:
-        if has_quorum:
+        yield _without_beacon(has_quorum=has_quorum)
+    elif leader.ended or leader.state == "stopped":
+        yield _absent(_end_of(leader), leader, commits, may_wait=may_wait)
+    elif leader.age_s is None:
+        yield _unknown_whether_it_runs(
+            "its clock differs from the clock here", "synchronise the clocks of both machines (NTP)"
+        )
+    elif leader.age_s <= LEADER_SILENT_S:
+        yield from _of_state(leader, commits, may_wait=may_wait)
+    elif leader.unasked:
+        idle = _unknown_whether_it_runs("it was idle, and is asked through the primary", Command("check"))
+        yield replace(idle, since_s=leader.age_s)
+    else:
+        severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN
+        if leader.age_s > _DAY_S and commits.problems == ():  # the primary does not confirm so long an absence
             yield Finding(
-                "leader", Severity.CRITICAL, f"{Phrase.NO_SERVER} has protected this database yet", "threefold protect"
+                "leader",
+                severity,
+                "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports",
+                _PROTECT,
+                since_s=leader.age_s,
+                plain_cause="this machine's clock is far ahead of Threefold's, or that server no longer reports",
             )
         else:
-            yield Finding("leader", Severity.UNKNOWN, f"{Phrase.UNKNOWN} a DRaaS server runs: {Phrase.TOO_FEW_STORES}")
-        return
-    waiting = _UNTIL_ONE_RUNS if _commits_need_leader(commits) else ""
-    if leader.ended:
-        text = f"{Phrase.SERVER} {leader.ended}{waiting}"
-        yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)
-        return
-    if leader.state == "stopped":
-        text = f"{Phrase.STOPPED}{waiting}"
-        yield Finding("leader", Severity.CRITICAL, text, "threefold protect", since_s=leader.age_s)
-    elif leader.age_s is None:
-        text = f"{Phrase.UNKNOWN} the DRaaS server runs: its clock differs from the clock here"
-        yield Finding("leader", Severity.UNKNOWN, text, "synchronise the clocks of both machines (NTP)")
-    elif leader.unasked and leader.age_s > LEADER_SILENT_S:
-        text = f"{Phrase.UNKNOWN} the DRaaS server runs: it was idle, and is asked through the primary"
-        yield Finding("leader", Severity.UNKNOWN, text, "threefold check", since_s=leader.age_s)
-    elif leader.age_s > LEADER_SILENT_S:
-        text = f"{Phrase.SILENT}{waiting}"
-        if leader.age_s > _DAY_S and commits.problems == ():  # the primary does not confirm so long an absence
-            text = "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports"
-        severity = Severity.CRITICAL if has_quorum else Severity.UNKNOWN
-        yield Finding("leader", severity, text, "threefold protect", since_s=leader.age_s)
-    else:
-        yield from _of_state(leader, Severity.UNKNOWN if commits.problems is None else Severity.CRITICAL)
+            yield _absent(replace(SERVER_SILENT, severity=severity), leader, commits, may_wait=may_wait)
+
+
+def _without_beacon(*, has_quorum: bool) -> Finding:
+    """Say that no DRaaS server has ever run, if enough stores answer to know that."""
+    if has_quorum:
+        return Finding(
+            "leader",
+            Severity.CRITICAL,
+            "no DRaaS server has protected this database yet",
+            _PROTECT,
+            origin=Origin.SERVICE,
+            plain_cause="Threefold has not protected this database yet",
+        )
+    return Finding(
+        "leader",
+        Severity.UNKNOWN,
+        "unknown whether a DRaaS server runs: too few stores answer",
+        origin=Origin.STORES,
+        explained_by=WHAT_STOPS_THE_SERVICE,
+        plain_cause="unknown whether Threefold runs: too few stores answer",
+    )
+
+
+def _end_of(leader: LeaderSeen) -> Finding:
+    """Say how the DRaaS server has ended."""
+    if not leader.ended:
+        return SERVER_STOPPED
+    return about_server(Severity.CRITICAL, leader.ended, _PROTECT, origin=Origin.SERVICE, traits=(Trait.ENDED,))
+
+
+def _unknown_whether_it_runs(why: str, remedy: str) -> Finding:
+    return Finding(
+        "leader",
+        Severity.UNKNOWN,
+        f"unknown whether the DRaaS server runs: {why}",
+        remedy,
+        explained_by=WHAT_STOPS_THE_SERVICE,
+        plain_cause=f"unknown whether Threefold runs: {why}",
+    )
+
+
+def _absent(failure: Finding, leader: LeaderSeen, commits: Commits, *, may_wait: bool) -> Finding:
+    """Add to the absence of the DRaaS server how long it has lasted, and whether commits wait for it."""
+    failure = replace(failure, since_s=leader.age_s)
+    if not (may_wait and _commits_need_leader(commits)):
+        return failure
+    return replace(
+        failure,
+        cause=f"{failure.cause}: commits wait until one runs",
+        blocks_commits=True,
+        plain_cause=f"{failure.plain.cause}: commits wait until it runs",
+        plain_failure=failure.plain.cause,
+    )
 
 
 def _commits_need_leader(commits: Commits) -> bool:
@@ -292,89 +371,99 @@ def _commits_need_leader(commits: Commits) -> bool:
     return commits.problems is not None and all(effect_of(each) in _HELD_BACK for each in commits.problems)
 
 
-def _of_state(leader: LeaderSeen, unconnected: Severity) -> Iterator[Finding]:
-    """Yield the reason for a running leader that reports another state than streaming.
-
-    ``unconnected`` is the rating for a leader without a connection to the primary.
-    """
+def _of_state(leader: LeaderSeen, commits: Commits, *, may_wait: bool) -> Iterator[Finding]:
+    """Yield the reason for a running leader that reports another state than streaming."""
     why = f" ({leader.reason})" if leader.reason else ""
+    too_few = Finding(
+        "stores",
+        Severity.CRITICAL,
+        f"too few stores answer{why}",
+        _STORE_STATUS,
+        origin=Origin.STORES,
+        plain_cause=f"too few stores answer{plain_terms(why)}",
+    )
     match leader.state:
         case "waiting-for-stores" if not (leader.line and leader.line.backlog):  # see full_line.py
-            yield Finding(
-                "stores", Severity.CRITICAL, f"commits wait: {Phrase.TOO_FEW_STORES}{why}", "threefold store status"
-            )
+            yield waiting_for(too_few) if may_wait else too_few
         case "spooling":
-            text = f"commits are confirmed on the DRaaS server's own disk: {Phrase.TOO_FEW_STORES}{why}"
-            yield Finding("spool", Severity.CRITICAL, text, "threefold store status")
-        case "waiting-for-primary":
-            yield Finding("leader", unconnected, f"the DRaaS server has {Phrase.NO_CONNECTION}{why}")
-        case "between-epochs":
-            severity = Severity.WARNING if leader.begins_epoch else Severity.CRITICAL
-            yield Finding(
-                "leader", severity, f"commits wait: the DRaaS server begins a {Phrase.NEW_EPOCH}", since_s=leader.age_s
+            yield replace(
+                too_few,
+                id="spool",
+                cause=f"commits are confirmed on the DRaaS server's own disk: {too_few.cause}",
+                plain_cause=f"commits are confirmed on Threefold's own disk: {too_few.plain_cause}",
             )
+        case "waiting-for-primary":
+            # The primary may be down, and then it has no commits to protect.
+            severity = Severity.UNKNOWN if commits.problems is None else Severity.CRITICAL
+            unconnected = about_server(severity, f"has no connection to the primary{why}", origin=Origin.DATABASE)
+            yield replace(unconnected, plain_cause=f"Threefold has no connection to the primary{plain_terms(why)}")
+        case "between-epochs":
+            between = Finding(
+                "leader",
+                Severity.WARNING if leader.begins_epoch else Severity.CRITICAL,
+                "the DRaaS server begins a new epoch",
+                since_s=leader.age_s,
+                explained_by=WHAT_STOPS_THE_SERVICE,
+                plain_cause="Threefold reconnects to the stores",
+            )
+            yield waiting_for(between) if may_wait else between
 
 
-def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iterator[Finding]:
-    """Yield the reasons that concern the stores: each faulty store, or that fewer than two take writes."""
+def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], *, may_wait: bool) -> list[Finding]:
+    """Return the reasons that concern the stores: each faulty store, or that fewer than two take writes."""
     if leader is None or not leader.lives:  # nothing is written then: only whether a store answers is known
-        for each in stores:
-            if not each.answers:
-                yield Finding(
-                    f"store/{each.name}",
-                    Severity.WARNING,
-                    _describe_store_problem(each),
-                    "threefold store status",
-                    since_s=each.wrote_s,
-                )
-        return
-    amiss = [each for each in stores if not each.well]
+        return [_of_store(each) for each in stores if not each.answers]
+
+    faults = [_of_store(each) for each in stores if not each.well]
     counted = sum(each.counts for each in stores)
     if counted >= QUORUM:
-        for each in amiss:
-            yield Finding(
-                f"store/{each.name}",
-                Severity.WARNING,
-                _describe_store_problem(each),
-                "threefold store status",
-                since_s=_since(each),
-            )
-        if not amiss and len(stores) < STORES:
-            yield Finding(
-                "store-replacement",
-                Severity.WARNING,
-                "a store is being replaced: until then only two stores hold the log",
-            )
-        return
-    # The leader may reach stores that this process cannot reach: their current state is unknown then.
-    reached = sum(each.takes_writes and each.state in _VOTING for each in stores)
-    severity = Severity.UNKNOWN if reached >= QUORUM else Severity.CRITICAL
-    lead = "" if severity is Severity.UNKNOWN else "commits wait: "
-    text = f"{lead}{counted} of {len(stores)} {Phrase.TAKE_WRITES}, two are needed; {_list(amiss)}"
-    yield Finding(
+        if not faults and len(stores) < STORES:
+            text = "a store is being replaced: until then only two stores hold the log"
+            return [Finding("store-replacement", Severity.WARNING, text)]
+        return faults
+
+    count = f"{counted} of {len(stores)} stores take writes, two are needed; "
+    too_few = Finding(
         "stores",
-        severity,
-        text,
-        "threefold store status",
-        since_s=min((_since(each) or 0.0 for each in amiss), default=None),
+        Severity.CRITICAL,
+        count + "; ".join(each.cause for each in faults),
+        _STORE_STATUS,
+        since_s=min((each.since_s or 0.0 for each in faults), default=None),
+        origin=Origin.STORES,
+        failed_stores=tuple(name for each in faults for name in each.failed_stores),
+        plain_cause=count + "; ".join(each.plain_cause for each in faults),
+    )
+    # The leader may reach stores that this process cannot reach: their current state is unknown then.
+    if sum(each.takes_writes and each.state in _VOTING for each in stores) >= QUORUM:
+        return [replace(too_few, severity=Severity.UNKNOWN)]
+    return [waiting_for(too_few) if may_wait else too_few]
+
+
+def _of_store(store: StoreSeen) -> Finding:
+    """Say what is wrong with a store: it does not answer, takes no writes, or has another state than voting."""
+    if not store.answers:
+        problem = plain_problem = "does not answer"
+    elif not store.takes_writes:
+        problem = plain_problem = "takes no writes"
+    else:
+        problem = f"is {store.state}"
+        plain_problem = _PLAIN_STATES.get(store.state, problem)
+
+    why = f" ({store.reason})" if store.reason else ""
+    plain_why = plain_terms(why) if says_more(store.name, store.reason) else ""
+    return Finding(
+        f"store/{store.name}",
+        Severity.WARNING,
+        f"{store.name} {problem}{why}",
+        _STORE_STATUS,
+        since_s=store.wrote_s,
+        explained_by=(Origin.STORES,),
+        failed_stores=() if store.answers and store.takes_writes else (store.name,),
+        traits=(Trait.BEHIND,) if store.counts else (),
+        plain_cause=f"{store.name} {plain_problem}{plain_why}",
     )
 
 
-def _list(stores: Iterable[StoreSeen]) -> str:
-    """Describe the problems of several stores in one line."""
-    return "; ".join(_describe_store_problem(each) for each in stores)
-
-
-def _describe_store_problem(store: StoreSeen) -> str:
-    """Put into words what is wrong with a store: it does not answer, takes no writes, or has another state."""
-    why = f" ({store.reason})" if store.reason else ""
-    if not store.answers:
-        return f"{store.name} does not answer{why}"
-    if not store.takes_writes:
-        return f"{store.name} takes no writes{why}"
-    return f"{store.name} is {store.state}{why}"
-
-
-def _since(store: StoreSeen) -> float | None:
-    """Return for how long a faulty store has accepted no write, or None if the store is well or that is unknown."""
-    return None if store.well else store.wrote_s
+def says_more(store: str, reason: str) -> bool:
+    """Decide whether the error of a store tells more than that the store does not answer."""
+    return reason not in {"", "cannot be reached", f"{store} cannot be reached"}

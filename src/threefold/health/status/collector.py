@@ -498,7 +498,7 @@ class _Queries:
     async def _held_back(self, dsn: str) -> Finding | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
         error = await self._facts.get(HELD_BACK, self._parts, primary_of(self._settings, dsn))
-        return Finding("leader", Severity.CRITICAL, error.message, error.hint) if error else None
+        return error.as_finding("leader", Severity.CRITICAL) if error else None
 
     async def _find_erased(
         self, core: Core, leader: LeaderStatus | None, answers: Mapping[str, object]

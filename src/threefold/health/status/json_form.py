@@ -15,6 +15,7 @@ from threefold.health.status.system_status import ProtectionStatus, StandingSeen
 from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.json_value import json_value
 from threefold.protect.applications.left_out import LeftOut
+from threefold.protect.reports.files_beacon import set_record
 from threefold.protect.reports.leader_beacon import PACE_FIELDS, LeaderStatus, leader_record
 from threefold.protect.reports.lost_commits import Loss, LossCount
 from threefold.protect.snapshot.damaged_pages import KnownDamage
@@ -121,7 +122,7 @@ def _leader_facts(status: ProtectionStatus) -> dict[str, Any] | None:
     if leader is None:
         return None
     record = leader_record(leader)
-    internal = {"history", *PACE_FIELDS, "checks", "line", "receipts", "set_back"}
+    internal = {"history", *PACE_FIELDS, "checks", "line", "receipts", "set_back", "barred"}
     facts = {name: value for name, value in record.items() if name not in internal}
     facts["accepted_s"] = {name: age + leader.skipped_s.get(name, 0) for name, age in leader.accepted_s.items()}
     return {**facts, "settled": leader.settled, "received": leader.received}
@@ -158,7 +159,7 @@ def _left_out_json(gap: LeftOut) -> dict[str, Any]:
 def _set_json(condition: SetCondition) -> dict[str, Any]:
     """The counts are null unless a running agent reports the set."""
     wanted = condition.wanted
-    status = asdict(condition.status) if condition.status else {}
+    status = set_record(condition.status) if condition.status else {}
     return {
         "name": wanted.name,
         "path": status.get("path", wanted.path),

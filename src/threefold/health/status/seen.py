@@ -13,13 +13,12 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final, Literal
 
-from threefold.health.rules.protection import LEADER_SILENT_S, Commits, LeaderSeen, StoreSeen
+from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.machine.machine_id import this_machine
-from threefold.kernel.output.finding import Phrase
 from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.primary.commit_wait import PrimaryState, problems
-from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
 from threefold.protect.reports.store_writes import STALE_S
 from threefold.storage.stores.store import Unknown
 
@@ -45,7 +44,7 @@ def leader_seen(
         age = (now - _written_at(leader)).total_seconds()
     known_age = None if age < -_MAX_CLOCK_DIFFERENCE_S else max(age, 0.0)
     unasked = bool(leader.idle_s) and not asked and age <= leader.idle_s + LEADER_SILENT_S
-    return LeaderSeen(leader.state, leader.reason, known_age, _process_end(leader), unasked, leader.line)
+    return LeaderSeen(leader.state, leader.reason, known_age, _process_end(leader), unasked, leader.line, leader.barred)
 
 
 def commits_seen(
@@ -122,7 +121,7 @@ def _process_end(leader: LeaderStatus) -> str:
     """How the leader's process on this machine has ended or was suspended. Empty if it runs, or if this is unknown."""
     state = "" if leader.state == "stopped" else process_state(leader.machine, leader.pid)
     texts = {"ended": "has ended", "suspended": f"is suspended (kill -CONT {leader.pid})"}
-    return state and f"({Phrase.PROCESS} {leader.pid}) {texts[state]}"
+    return state and f"(process {leader.pid}) {texts[state]}"
 
 
 def process_state(machine: str, pid: int) -> Literal["ended", "suspended", ""]:

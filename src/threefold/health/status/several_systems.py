@@ -14,7 +14,7 @@ from threefold.health.status.system_status import ProtectionStatus, Sites
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Severity
 from threefold.protect.components import open_unchecked
 from threefold.settings.sections.system_files import load_system
 from threefold.storage.stores.clients import shared_clients
@@ -44,7 +44,7 @@ async def read_systems(
 
 def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
     """The status of a system that cannot be measured."""
-    unknown = Assessment(Protection.UNKNOWN, False, (Finding("status", Severity.UNKNOWN, error.message, error.hint),))
+    unknown = Assessment(Protection.UNKNOWN, False, (error.as_finding("status", Severity.UNKNOWN),))
     return ProtectionStatus(
         system=name, site="", at=SystemClock().now(), assessment=unknown, sites=Sites(trouble=error.message)
     )

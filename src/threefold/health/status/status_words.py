@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.health.rules.causes import ERASED
 from threefold.health.rules.files_condition import Cause, SetCondition, describe_left
 from threefold.health.rules.protection import Assessment, Protection, StoreSeen
 from threefold.health.status.status_lines import StatusLine, Tone
@@ -18,6 +17,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import duration, moment, plural, size, together
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.production.open_fork import OpenFork
+from threefold.protect.reports.check_results import ERASED
 from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
 from threefold.protect.reports.lost_data import DATABASE
 from threefold.recover.before.recovery_points import RecoveryPoints
@@ -61,10 +61,21 @@ def headline(status: ProtectionStatus) -> Headline:
             return Headline("only the database is protected", Tone.WARNING, protected_text(status))
         return Headline(Protection.PROTECTED.value, Tone.GOOD, protected_text(status))
     first, state = assessment.reasons[0], assessment.protection
-    holds = state is Protection.DEGRADED and assessment.protected
-    text = f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
-    alarm, began = "Nobody can save" * assessment.nobody_can_save, since(first, status.at)
-    return Headline(state.value, TONES[state], text + first.text, began, first.remedy, alarm, assessment.way_out)
+    return Headline(
+        state=state.value,
+        tone=TONES[state],
+        text=assurance(status) + first.text,
+        since=since(first, status.at),
+        hint=first.remedy,
+        alarm="Nobody can save" if assessment.nobody_can_save else "",
+        way_out=assessment.way_out,
+    )
+
+
+def assurance(status: ProtectionStatus) -> str:
+    """Return the words that precede the first reason if all changes are protected despite it, and otherwise ""."""
+    holds = status.assessment.protection is Protection.DEGRADED and status.assessment.protected
+    return f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
 
 
 def state_text(assessment: Assessment) -> str:

@@ -22,6 +22,7 @@ from threefold.health.rules.files_condition import awaited_backlog
 from threefold.health.rules.health_settings import setup_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, open_unchecked, primary_of, with_members
@@ -71,6 +72,7 @@ class GuardRecorder:
         self._knowledge = knowledge_in_folder(settings)
         self._ended: set[str] = set()
         self._failure = ""
+        self._failure_origin: Origin | None = None
         self._started_at = clock.monotonic()
         self._unasked: set[str] = set()  # the stores that have yet to answer the first question for successions
         self._has_heard_news = False  # a single store has shown a succession that the guard did not know
@@ -210,6 +212,7 @@ class GuardRecorder:
         if error.message != self._failure:
             log_event("the guard cannot read the stores", level="warning", reason=error.message)
         self._failure = error.message
+        self._failure_origin = error.origin
         if self._has_heard_news:
             self._has_heard_news = False
             self._tell(self._knowledge, self._ended)
@@ -232,8 +235,9 @@ class GuardRecorder:
             order, notifier = self._order, self._notifier
             unended = [each for each in order.periods if each.key not in ended]
             if unended and self._has_confirmed and guard_faults.GOES_ON not in notifier.log.open_faults():
-                cause = await self._explained(unended[-1].cause)
-                fault = guard_faults.going_on(cause, await self._room())
+                detail = await self._seen_in_stores()
+                origin = self._failure_origin if self._failure else None
+                fault = guard_faults.going_on(unended[-1].cause, await self._room(), detail=detail, origin=origin)
                 age = self._clock.now() - datetime.fromisoformat(unended[-1].at)
                 await notifier.announce(replace(fault, since_s=age.total_seconds() + order.waited_s))
             elif order.periods and not unended:
@@ -245,16 +249,16 @@ class GuardRecorder:
             elif order.confirms:
                 await notifier.announce(guard_faults.LIMITED_AGAIN)
 
-    async def _explained(self, cause: str) -> str:
-        """Add to a period's ``cause`` what the stores show: the guard itself sees only the primary."""
+    async def _seen_in_stores(self) -> str:
+        """Say what the stores show about a period's cause, or return "". The guard itself sees only the primary."""
         if self._failure:
-            return f"{cause} ({self._failure})"
+            return self._failure
         with suppress(ThreefoldError, TimeoutError):
             async with line_timeout(_READ_TIMEOUT_S):
                 if self._notifier.access and (full := await self._full_line(self._notifier.access)):
                     log_event("the guard confirms commits until the stores have caught up", reason=full)
-                    return f"{cause} ({full})"
-        return cause
+                    return full
+        return ""
 
     async def _full_line(self, access: StoreAccess) -> str:
         """Return what a current beacon of the leader or of a files agent says about a full line, or ""."""
@@ -300,6 +304,6 @@ async def read_knowledge(parts: Components, known: Knowledge) -> tuple[Knowledge
     except TimeoutError:
         certain = False
     if not certain:
-        raise Unavailable("too few stores answer")
+        raise Unavailable("too few stores answer", origin=Origin.STORES)
     news = replace(knowledge_of(active, leader, chain), stores=stores)
     return news, leader is not None and not leader.snapshot_pending

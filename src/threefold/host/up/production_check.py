@@ -8,10 +8,10 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final, Self
 
-from threefold.health.rules.cause_words import plain
 from threefold.host.up.flow import UpDialogue
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.output.remedy import Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.components import open_unchecked, primary_of, with_members
 from threefold.protect.leader.production_choice import (
@@ -129,8 +129,8 @@ class ProductionCheck:
     def _name_restart(self) -> None:
         """Warn if the leader has started before a change of [system]: with the old dsn, it never finds this primary."""
         for finding in reported(self._leader.checks) if self._leader else ():
-            if finding.id == "settings-outdated/protect" and "[system]" in finding.cause:
-                self._reports.warn(f"{plain(finding.text)}\nhint: {finding.remedy}")
+            if finding.id == "settings-outdated/protect" and "[system]" in finding.names:
+                self._reports.warn(Remedy(finding.plain.text, "\nhint: ", finding.remedy))
                 self._has_named_restart = True
 
     async def _judge(self) -> Judgement | None:

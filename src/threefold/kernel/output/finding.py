@@ -1,9 +1,13 @@
-"""The one type in which every check reports its result. Pure."""
+"""The one type in which every check reports its result. Pure.
+
+A finding is data. Its texts are only for people: no rule searches or rewrites them, because they contain names from the
+user's system. The code that sees a fault states in the other fields what the rules need to know.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import KW_ONLY, dataclass
+from dataclasses import KW_ONLY, dataclass, replace
 from enum import StrEnum
 from typing import Final
 
@@ -34,7 +38,40 @@ class Origin(StrEnum):
     SETTING = "setting"  # synchronous_standby_names lacks Threefold
 
 
-ANY_ORIGIN: Final = tuple(Origin)
+# Common values of `Finding.explained_by`.
+ANY_ORIGIN: Final = tuple(Origin)  # of a finding that says only that commits are affected, and not why
+STORES_OR_DATABASE: Final = (Origin.STORES, Origin.DATABASE)
+WHAT_STOPS_THE_SERVICE: Final = (*STORES_OR_DATABASE, Origin.SERVICE)
+WHAT_STOPS_AN_AGENT: Final = (*WHAT_STOPS_THE_SERVICE, Origin.AGENT)
+
+
+class Trait(StrEnum):
+    """The further facts of a finding that some rule asks for. Beacons and fault logs keep these values."""
+
+    # Commits
+    GOES_ON = "goes-on"  # the guard confirms commits, so work goes on unprotected
+    UNGUARDED = "unguarded"  # no guard will end their wait
+    FOREIGN_WAIT = "foreign-wait"  # not Threefold holds them back, so it has no way out to offer
+    SEVERAL_PRIMARIES = "several-primaries"  # more than one server accepts them
+
+    # The DRaaS server, or a files agent
+    STOPPED = "stopped"  # on purpose
+    ENDED = "ended"  # its process is known to be gone
+    SILENT = "silent"  # it does not report
+    STALLED = "stalled"  # it is connected, and confirms nothing
+
+    # Stores and disks
+    BEHIND = "behind"  # the store lags, but counts for commits
+    ON_OWN_DISK = "on-own-disk"  # Threefold's folder is on the same disk
+    DISK_FULL = "disk-full"  # so full that it can have stopped PostgreSQL
+    FILLS_DISK = "fills-disk"  # a forecast that the primary's disk will be full
+
+    # Any subject
+    NEVER_DONE = "never-done"  # the first snapshot, scrub or drill is still to come
+    FIRST_COPY = "first-copy"  # the files were never stored
+    LIMIT = "limit"  # a passed check names a limit of the protection, or what it has not examined
+    NAMES_ACCEPT = "names-accept"  # the remedy says how to accept the finding
+    UNWORDED = "unworded"  # the end of a fault, whose text does not say what has ended
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,11 +80,9 @@ class Finding:
 
     ``id`` stays the same across runs and releases, because alerts and the settings refer to it. It names the kind, and
     after a slash what is concerned: "store-room/S1". ``cause`` says what was observed, ``consequence`` what follows for
-    the user, and ``remedy`` what solves it. ``subject`` is a label for a table, such as "store S1". ``since_s`` says
-    for how long the finding has applied, if that is known.
-
-    The texts are only for people. The code that sees a fault states in the other fields what the rules need to know,
-    and gives the commands in ``remedy`` as data (remedy.py).
+    the user, and ``remedy`` what solves it, with its commands as data (remedy.py). Users' programs and earlier releases
+    read these three texts. ``subject`` is a label for a table, such as "store S1". ``since_s`` says for how long the
+    finding has applied, if that is known.
 
     An alert waits for [alerts] delay, or for ``min_delay_s`` if that is longer. With ``at_once``, it does not wait. A
     note with ``min_delay_s`` is a reminder: it raises an alert after that time.
@@ -63,11 +98,21 @@ class Finding:
     since_s: float | None = None
     min_delay_s: float = 0.0
     at_once: bool = False
+
+    # The facts, for the rules (health/rules/causes.py).
     origin: Origin | None = None  # the part that has failed, if this finding shows one
     explained_by: tuple[Origin, ...] = ()  # the parts whose failure would cause this finding too
     blocks_commits: bool = False  # of all users, not only those of one role
-    failed_stores: tuple[str, ...] = ()  # the stores that take no commits
-    plain_cause: str = ""  # ``cause`` for a newcomer, if it has terms such as "DRaaS server", "leader" or "guard"
+    failed_stores: tuple[str, ...] = ()  # those that are unavailable or full
+    traits: tuple[Trait, ...] = ()
+    host: str = ""  # of the process that is concerned
+    names: tuple[str, ...] = ()  # what the cause lists, such as the settings that have changed
+
+    # The words for a newcomer. Each is needed only if it differs from the text above.
+    plain_cause: str = ""  # without terms such as "DRaaS server", "leader" or "guard"
+    plain_consequence: str = ""
+    plain_failure: str = ""  # only what has failed, if the cause also says what that does to commits
+    outlook: str = ""  # a sentence on how long this can go on
 
     @property
     def kind(self) -> str:
@@ -80,10 +125,11 @@ class Finding:
         return f"{self.cause}: {self.consequence}" if self.consequence else self.cause
 
     @property
-    def plain_text(self) -> str:
-        """Return `text` in a newcomer's words."""
-        cause = self.plain_cause or self.cause
-        return f"{cause}: {self.consequence}" if self.consequence else cause
+    def plain(self) -> Finding:
+        """Return the finding with a newcomer's words as its cause and its consequence."""
+        return replace(
+            self, cause=self.plain_cause or self.cause, consequence=self.plain_consequence or self.consequence
+        )
 
     @property
     def is_reminder(self) -> bool:
@@ -95,53 +141,16 @@ class Finding:
         """Return whether a person should act on the finding."""
         return self.severity not in {Severity.OK, Severity.NOTE}
 
+    def extended(self, before: str = "", after: str = "") -> Finding:
+        """Put words around the cause, in both wordings."""
+        plain_cause = self.plain_cause and before + self.plain_cause + after
+        return replace(self, cause=before + self.cause + after, plain_cause=plain_cause)
+
+    def within(self, before: str = "", after: str = "") -> Finding:
+        """Put words about the effect around the cause. What has failed stays known without them."""
+        return replace(self.extended(before, after), plain_failure=self.plain_failure or self.plain.cause)
+
 
 def gravest_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Sort findings by their severity, and keep the order of those with the same one."""
     return tuple(sorted(findings, key=lambda each: -each.severity.rank))
-
-
-class Phrase:
-    """The words by which health/rules/causes.py recognises the cause of a finding, in regular expressions.
-
-    Beacons and fault logs keep a finding's text, and other releases read them. So these words must not change.
-    """
-
-    # The stores
-    TOO_FEW_STORES: Final = "too few stores answer"
-    TAKE_WRITES: Final = "stores take writes"
-    STORES_FULL: Final = "stores are full"
-    STORE_FULL: Final = "is full"
-    NO_STATUS: Final = "cannot read the DRaaS server's status from the stores"
-    CANNOT_READ: Final = "cannot read"
-
-    # The primary
-    CANNOT_QUERY: Final = "cannot query the primary"
-    CANNOT_CONNECT: Final = "cannot connect to the primary"
-    NO_CONNECTION: Final = "no connection to the primary"
-    NOT_LISTED: Final = "do not wait for the stores: synchronous_standby_names is"
-    GOES_ON: Final = "work goes on unprotected"
-    FILLS_DISK: Final = "will fill the primary's disk"
-
-    # The DRaaS server and the files agent
-    NO_SERVER: Final = "no DRaaS server"
-    STOPPED: Final = "the DRaaS server was stopped"
-    STARTING: Final = "the DRaaS server is starting"
-    SILENT: Final = "the DRaaS server does not report"
-    NOT_REPORTED: Final = "the DRaaS server has not reported"
-    NOT_STREAMING: Final = "the DRaaS server is not streaming"
-    NOT_CONFIRMED: Final = "the DRaaS server has not confirmed"
-    NEW_EPOCH: Final = "new epoch"
-    FILES_NOT_AWAITED: Final = "commits do not wait for them"
-    SERVER: Final = "the DRaaS server"
-    AGENT: Final = "the files agent"
-    NOT_CONNECTED: Final = "is not connected"
-    ENDED: Final = "has ended"
-    FAILED: Final = "failed"
-    PROCESS: Final = "process"
-    STARTED_BEFORE: Final = "has started before a change of"
-
-    # Any subject
-    UNKNOWN: Final = "unknown whether"
-    STATE_OF: Final = "the state of"
-    OVERDUE: Final = "is overdue"

@@ -1,10 +1,13 @@
-"""Completes the commands in a message, so that they work as typed in the reader's shell. Pure.
+"""Completes commands, so that they work as typed in the reader's shell. Pure.
 
-Messages spell a command as root would type it in the folder of the settings: ``threefold check``. For another reader,
-`as_typed` makes that ``sudo threefold check --config /srv/dr/threefold.toml``. user_shell.py describes the reader.
+A command is written as root would type it in the folder of the settings: ``threefold check``. Another reader needs
+``sudo threefold check --config /srv/dr/threefold.toml``. user_shell.py describes the reader.
 
-A command is recognized in backticks, at the start of a line, after a colon, and after words such as "run" and "see".
-A name in a sentence stays as it is: "`threefold up` is not running". So does text in quotes, such as a file's name.
+The remedy of a finding has its commands as data (remedy.py), from which `spelled` builds them.
+
+In the hints of errors and in other messages, `as_typed` has to search for them. It recognizes a command in backticks,
+at the start of a line, after a colon, and after words such as "run" and "see". A name in a sentence stays as it is:
+"`threefold up` is not running". So does text in quotes, such as a file's name.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from threefold.kernel.output.remedy import Command, ManualPage, RunsAs, parts_of
+from threefold.kernel.output.remedy import Command, FreeText, ManualPage, Remedy, RunsAs, parts_of
 
 # tests/cli/shared/test_hints.py compares these four with the command line's definition.
 _TAKES_SETTINGS: Final = (
@@ -73,6 +76,8 @@ def spelled(remedy: str, shell: Shell) -> str:
 
 
 def _spelled_part(part: str, shell: Shell) -> str:
+    if isinstance(part, FreeText):
+        return with_manual_in(shell.manual, as_typed(str(part), shell))
     if isinstance(part, ManualPage):
         return shell.manual + part.removeprefix("docs")
     if not isinstance(part, Command):
@@ -101,7 +106,9 @@ def _selection(command: Command, shell: Shell) -> tuple[str, str]:
 
 def as_typed(text: str, shell: Shell) -> str:
     """Return ``text`` with each command completed for ``shell``. A second call changes nothing."""
-    if shell == Shell():
+    if isinstance(text, Command | Remedy):
+        return spelled(text, shell)
+    if shell == Shell(manual=shell.manual):
         return text
     text = re.sub(_COMMAND, partial(_completed, shell), text)
     text = re.sub(_USES_FILES, partial(_prefixed, shell.sudo), text)

@@ -15,7 +15,7 @@ An f-string or ``+`` keeps only the text. To add words to a remedy, pass it to `
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable
 from enum import StrEnum
 from pathlib import PurePath
 from typing import Any, Self
@@ -76,6 +76,15 @@ class ManualPage(str):
     __slots__ = ()
 
 
+class FreeText(str):
+    """A hint whose commands are not marked: that of an error, or one from the record of an earlier release.
+
+    hints.py searches it for commands, also when it has become the remedy of a finding.
+    """
+
+    __slots__ = ()
+
+
 class Remedy(str):
     """What solves a fault: prose, commands and pages of the manual, in reading order. Each line is one step."""
 
@@ -115,12 +124,19 @@ def steps_of(remedy: str) -> list[Remedy]:
     """Split a remedy into its lines, which keep their commands."""
     steps: list[list[str]] = [[]]
     for part in parts_of(remedy):
-        first, *further = [part] if isinstance(part, Command | ManualPage) else part.split("\n")
+        if isinstance(part, Command | ManualPage):
+            steps[-1].append(part)
+            continue
+        first, *further = map(type(part), part.split("\n"))
         steps[-1].append(first)
         steps += [[line] for line in further]
     return [Remedy(*each) for each in steps] if remedy else []
 
 
-def with_commands(remedy: str, by_verb: Mapping[str, str]) -> Remedy:
-    """Return the remedy with other commands in place of those that have one of these verbs."""
-    return Remedy(*(by_verb.get(each.verb, each) if isinstance(each, Command) else each for each in parts_of(remedy)))
+def with_commands(remedy: str, other_for: Callable[[Command], str]) -> Remedy:
+    """Return the remedy with another command in place of each one for which ``other_for`` returns one."""
+    parts = []
+    for part in parts_of(remedy):
+        other = other_for(part) if isinstance(part, Command) else ""
+        parts.append(other or part)
+    return Remedy(*parts)

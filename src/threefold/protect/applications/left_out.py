@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import accept_hint, accepts, is_accepted, quoted
 from threefold.protect.applications.database_pattern import includes
@@ -58,7 +58,12 @@ class LeftOut:
     def reason(self) -> Finding:
         """Return this gap as a reason why the protection is degraded."""
         return Finding(
-            f"{LEFT_OUT}/{self.kind}/{self.subject}", Severity.WARNING, self.text, self.hint, subject="files"
+            f"{LEFT_OUT}/{self.kind}/{self.subject}",
+            Severity.WARNING,
+            self.text,
+            self.hint,
+            subject="files",
+            traits=(Trait.NAMES_ACCEPT,),
         )
 
 

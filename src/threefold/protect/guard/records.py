@@ -14,6 +14,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.finding import Origin
 from threefold.protect.guard.folder import Period
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
@@ -148,4 +149,4 @@ def knowledge_of(active: ActiveSite, leader: LeaderStatus | None, chain: Chain) 
 
 def _too_few() -> Unavailable:
     """Build the error for a declaration that cannot be listed or written on two stores."""
-    return Unavailable("too few stores answer", hint="threefold store status")
+    return Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)

@@ -22,7 +22,6 @@ from typing import Final, Protocol
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.output.finding import Phrase
 from threefold.kernel.report import Level, Report
 from threefold.protect.guard.folder import GoingOn, GuardFolder, Period
 from threefold.protect.guard.knowledge import Knowledge
@@ -341,8 +340,8 @@ class Guard:
         """
         start = min(position for position in (reading.stored, reading.released(name), reading.wal_end) if position)
         key = period_key(reading.server.system, reading.server.timeline, start, self._clock.new_id()[:8])
-        standby = Phrase.SERVER if name == APPLICATION_NAME else f"{Phrase.AGENT} {name}"
-        cause = f"{standby} {'did not confirm commits' if reading.real(name) else Phrase.NOT_CONNECTED}"
+        standby = "the DRaaS server" if name == APPLICATION_NAME else f"the files agent {name}"
+        cause = f"{standby} {'did not confirm commits' if reading.real(name) else 'is not connected'}"
         self._periods.append(Period(key, self._clock.now().isoformat(timespec="seconds"), cause))
         self._waited_s = self._policy.waited_s(self._clock.monotonic())
         self._going_on = self._going_on or "limit"

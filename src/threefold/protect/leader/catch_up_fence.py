@@ -23,6 +23,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced, NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Origin
 from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_no, segment_start
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.leader.log_comparison import HeldBack
@@ -128,7 +129,9 @@ class _Fence:
         )
         if not declared.complete:
             raise Unavailable(
-                "too few stores answer to know whether a spool holds changes", hint="threefold store status"
+                "too few stores answer to know whether a spool holds changes",
+                hint="threefold store status",
+                origin=Origin.STORES,
             )
         if held and not before.found.heirs:
             raise HeldBack(f"the log cannot be fenced for a catch-up: {held}", hint="threefold upgrade check")

@@ -17,11 +17,14 @@ from typing import Final
 from psycopg.conninfo import make_conninfo
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 from threefold.protect.leader.continuity import LogContinuation, NewPart
 from threefold.protect.leader.leader_context import LeaderContext
+from threefold.protect.primary.commit_wait import waiting_for
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.store_writes import StoreWrites
@@ -37,7 +40,9 @@ from threefold.storage.terms import SPARSE_BEACON_S
 # How long the old primary waits for a replica that is not ready. Its catch-up may have been killed.
 CATCH_UP_S: Final = 20.0
 _SQL_TIMEOUT_S: Final = 3.0
-_WAY_OUT: Final = "switch over; or if this primary stays the leader, run once: threefold protect --take-over"
+_WAY_OUT: Final = Remedy(
+    "switch over; or if this primary stays the leader, run once: ", Command("protect", "--take-over")
+)
 _SERVER_SQL: Final = f"""
 SELECT {STARTED_SQL} AS started,
        CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END AS timeline
@@ -50,6 +55,10 @@ _POLL_S: Final = 0.1
 
 class Barred(Unavailable, kind="Unavailable"):
     """The fence of a catch-up forbids an epoch for this primary now, so its commits wait."""
+
+    def __init__(self, failure: str, *, hint: str) -> None:
+        self.finding = waiting_for(Finding("leader", Severity.CRITICAL, failure, hint))
+        super().__init__(self.finding.text, hint=hint)
 
 
 class Admission:
@@ -150,13 +159,13 @@ def _barred_by(heir: Heir, timeline: int, log: int, *, is_awaited: bool) -> Barr
     """
     if not heir.ready:
         return Barred(
-            f"commits wait: {heir.name} catches up for its promotion",
+            f"{heir.name} catches up for its promotion",
             hint=f"if its catch-up does not end, they continue after {CATCH_UP_S:g} s",
         )
     why = f"{heir.name} has caught up and may be promoted"
     if not is_awaited:  # the log may have followed another server since, and this primary may be the heir itself
         why = f"it does not continue the log's timeline {log}"
-    return Barred(f"commits wait: the primary on timeline {timeline} is fenced, as {why}", hint=_WAY_OUT)
+    return Barred(f"the primary on timeline {timeline} is fenced, as {why}", hint=_WAY_OUT)
 
 
 async def _started(link: ReplicationLink, timeline: int) -> str:
@@ -204,6 +213,7 @@ class BarredBeacon:
         """Start without a reason why commits wait. No beacon is written yet."""
         self._deps = deps
         self._reason = ""
+        self._barred: Finding | None = None
         self._task: asyncio.Task[None] | None = None
 
     def show(self, error: Unavailable) -> None:
@@ -211,6 +221,7 @@ class BarredBeacon:
         reason = f"{error.message}; {error.hint}"
         if reason != self._reason:
             self._reason = reason
+            self._barred = error.finding if isinstance(error, Barred) else None
             self._deps.report("not leading for this primary", level="warning", reason=error.message, hint=error.hint)
         if self._task is None:
             self._task = asyncio.create_task(self._run())
@@ -258,6 +269,7 @@ class BarredBeacon:
             at=deps.clock.now().isoformat(timespec="milliseconds"),
             state="waiting-for-primary",
             reason=self._reason,
+            barred=self._barred,
             received=last.settled,
             rpo_seconds=0.0,
             commits=None,

@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from threefold.kernel.output.remedy import Command
 from threefold.protect.primary.commit_rules import FILES_STANDBY, listed_standbys, our_ack_is_required
 
 CUT_OFF: Final = 1  # this LSN precedes every record, so it releases no commit
@@ -89,9 +90,9 @@ def agent_links(standby_names: str, senders: Sequence[WalSender], lags_s: Mappin
     )
 
 
-def agent_command(name: str) -> str:
+def agent_command(name: str) -> Command:
     """Return the command that starts the files agent with the standby name ``name``, for hints."""
-    return "threefold files run" + ("" if name == FILES_STANDBY else f" --standby {name}")
+    return Command("files run") if name == FILES_STANDBY else Command("files run", "--standby", name)
 
 
 class AgentLags:

@@ -7,11 +7,12 @@ No query can see a `SET synchronous_commit` within another session; this is a do
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
-from threefold.kernel.output.finding import Finding, Phrase, Severity
+from threefold.kernel.output.finding import ANY_ORIGIN, WHAT_STOPS_AN_AGENT, Finding, Origin, Severity, Trait
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.agent_links import AgentLink, WalSender, agent_command, agent_links
@@ -29,9 +30,7 @@ from threefold.protect.primary.manager_advice import NAMES, hint, standby_names
 from threefold.protect.primary.primary_facts import Override
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
-WAIT: Final = "commits wait: "  # the prefix of each text about blocked commits, also in earlier releases
-GOES_ON: Final = f"{Phrase.GOES_ON}: the guard confirms commits, and a loss of the site would lose them"
-START_OTHER: Final = "start the other standby"
+WAIT: Final = "commits wait: "
 _STALLED_S: Final = 10.0  # an agent with this lag counts as stalled
 
 
@@ -52,27 +51,34 @@ _SEVERITIES: Final = {
 }
 
 
-def commit_finding(effect: Effect, cause: str, remedy: str = "") -> Finding:
+def commit_finding(effect: Effect, cause: str, remedy: str = "", **facts: Any) -> Finding:
     """Report one reason why commits return without the stores, or do not return at all.
 
-    The id names only the effect, so that it is the same for a finding that was read from a beacon.
+    The id names only the effect, so that it is the same for a finding that was read from a beacon. ``facts`` are
+    further fields of the finding.
     """
-    return Finding(f"commit-wait/{effect}", _SEVERITIES[effect], cause, remedy)
+    return Finding(f"commit-wait/{effect}", _SEVERITIES[effect], cause, remedy, **facts)
+
+
+def waiting_for(failure: Finding) -> Finding:
+    """Say that the commits of all users wait because of this failure."""
+    return replace(failure.within(WAIT), blocks_commits=True)
+
+
+GOES_ON: Final = commit_finding(
+    Effect.UNCONFIRMED,
+    "work goes on unprotected: the guard confirms commits, and a loss of the site would lose them",
+    "the protection returns by itself when the cause ends",
+    explained_by=ANY_ORIGIN,
+    traits=(Trait.GOES_ON,),
+    plain_cause="work goes on unprotected: commits do not wait for the stores, and a loss of the site would lose them",
+    plain_failure="commits do not wait for the stores, and a loss of the site would lose them",
+)
 
 
 def effect_of(problem: Finding) -> Effect:
     """Return what a result of `commit_finding` does to commits."""
     return Effect(problem.id.partition("/")[2])
-
-
-def problem_record(problem: Finding) -> dict[str, str]:
-    """Return a result of `commit_finding` in the form that it has in a beacon."""
-    return {"effect": effect_of(problem).value, "text": problem.text, "hint": problem.remedy}
-
-
-def problem_from_record(record: Mapping[str, Any]) -> Finding:
-    """Build a finding from its form in a beacon."""
-    return commit_finding(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,39 +158,36 @@ def problems(state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, exp
     """
     if expected and state.system_identifier not in {None, expected}:
         text = f"the primary's address leads to another database system, {state.system_identifier}"
-        advice = "name the protected server in [system] dsn; after pg_upgrade: threefold upgrade accept"
+        advice = Remedy("name the protected server in [system] dsn; after pg_upgrade: ", Command("upgrade accept"))
         return (commit_finding(Effect.UNCONFIRMED, text, advice),)
     if state.in_recovery:
-        text = "the server at the primary's address is in recovery: it takes no writes"
-        advice = "name the primary in [system] dsn, or promote this server"
-        if state.manager is not None:
-            advice = f"name every node of the {state.manager} in [system] dsn; {state.manager.tool} promotes one"
-        return (commit_finding(Effect.BLOCKED, text, advice),)
+        return (_in_recovery(state.manager),)
     if not our_ack_is_required(state.standby_names, us):
-        return (_not_required(state, us), *_settings(state, sync=sync))
+        # Another standby may confirm, or none has to. So even remote_apply is not known to block.
+        settings = [replace(each, blocks_commits=False) for each in _settings(state, sync=sync)]
+        return (_not_required(state, us), *settings)
+
     found = (*_settings(state, sync=sync), *_standbys(state, us))
-    return _while_guard_stands_in(found) if state.stand_in else found
+    return (GOES_ON, *found) if state.stand_in else found
 
 
 def guard_stands_in(found: Iterable[Finding] | None) -> bool:
     """Decide from the primary's problems whether the guard is confirming commits in place of our standbys."""
-    return any(each.text == GOES_ON for each in found or ())
+    return any(Trait.GOES_ON in each.traits for each in found or ())
 
 
-def _while_guard_stands_in(found: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Reword the problems for the time in which the guard confirms commits, and put that fact first.
-
-    What would make commits wait is then only the cause of the unprotected period.
-    """
-    causes = (
-        commit_finding(Effect.UNCONFIRMED, each.text.removeprefix(WAIT), each.remedy.partition("; or to go on")[0])
-        if each.text.startswith(WAIT) and not each.remedy.startswith(START_OTHER)
-        else each
-        for each in found
-    )
-    return (
-        commit_finding(Effect.UNCONFIRMED, GOES_ON, "the protection returns by itself when the cause ends"),
-        *causes,
+def _in_recovery(manager: Manager | None) -> Finding:
+    """Describe the problem that the primary's address leads to a replica."""
+    if manager is None:
+        advice = "name the primary in [system] dsn, or promote this server"
+    else:
+        advice = f"name every node of the {manager} in [system] dsn; {manager.tool} promotes one"
+    return commit_finding(
+        Effect.BLOCKED,
+        "the server at the primary's address is in recovery: it takes no writes",
+        advice,
+        blocks_commits=manager is None,  # in a cluster, the application has probably found the promoted node
+        traits=(Trait.FOREIGN_WAIT,),
     )
 
 
@@ -194,31 +197,41 @@ def _not_required(state: PrimaryState, us: str) -> Finding:
     advice = state.names_hint(state.wanted_names(us))
     if late := sorted(set(state.agents) - set(listed_standbys(state.wanted_names(us)))):
         wanted = standby_names(state.manager, state.agents, current=names, us=us)
-        advice = f"when {' and '.join(late)} confirms (threefold files run), {state.names_hint(wanted)}"
+        advice = Remedy(f"when {' and '.join(late)} confirms (", Command("files run"), "), ", state.names_hint(wanted))
     if not any(each.ours and each.state == "streaming" for each in state.senders):  # commits would hang until then
-        advice = f"threefold protect; once it streams, {advice}"
-    if not names.strip():
-        text = f"commits {Phrase.NOT_LISTED} empty"
-    elif us.lower() in listed_standbys(names) or "*" in names:
+        advice = Remedy(Command("protect"), "; once it streams, ", advice)
+
+    if us.lower() in listed_standbys(names) or "*" in names:
         text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
-    else:
-        text = f"commits {Phrase.NOT_LISTED} {names!r}"
-    return commit_finding(Effect.UNCONFIRMED, text, advice)
+        return commit_finding(Effect.UNCONFIRMED, text, advice)
+    value = repr(names) if names.strip() else "empty"
+    text = f"commits do not wait for the stores: synchronous_standby_names is {value}"
+    return commit_finding(Effect.UNCONFIRMED, text, advice, origin=Origin.SETTING)
 
 
 def _settings(state: PrimaryState, *, sync: bool) -> Iterator[Finding]:
     """Yield a problem for each value of synchronous_commit, of the server or an override, that is not safe."""
-    name, wanted = "synchronous_commit", "on" if sync else "remote_write"
+    name = "synchronous_commit"
+    # A value holds for all users unless a role or a database has another one.
+    narrower = [each for each in state.overrides if each.role or each.database]
+    blocks_all = all(_effect(each.value, sync=sync) is Effect.BLOCKED for each in narrower)
+
     if state.synchronous_commit is None:
         text = f"synchronous_commit of the server is hidden by a setting of role {state.role} or of its database"
         yield commit_finding(Effect.UNKNOWN, text, f"on the primary: ALTER ROLE {identifier(state.role)} RESET {name};")
     elif (effect := _effect(state.synchronous_commit, sync=sync)) is not None:
-        advice = _SYNC if effect is Effect.BOUNDED else hint(state.manager, {name: wanted})
-        yield commit_finding(effect, _meaning(effect, state.synchronous_commit, ""), advice)
+        advice = hint(state.manager, {name: "on" if sync else "remote_write"})
+        yield _unsafe_value(effect, state.synchronous_commit, "commits", advice, blocks_all=blocks_all)
+
     for each in state.overrides:
         if (effect := _effect(each.value, sync=sync)) is not None:
-            advice = _SYNC if effect is Effect.BOUNDED else f"on the primary: {each.reset}"
-            yield commit_finding(effect, _meaning(effect, each.value, f" of {each.whose}"), advice)
+            yield _unsafe_value(
+                effect,
+                each.value,
+                f"commits of {each.whose}",
+                f"on the primary: {each.reset}",
+                blocks_all=blocks_all and each not in narrower,
+            )
 
 
 def _effect(value: str, *, sync: bool) -> Effect | None:
@@ -232,21 +245,22 @@ def _effect(value: str, *, sync: bool) -> Effect | None:
     }[confirmed(value, sync=sync)]
 
 
-def _meaning(effect: Effect, value: str, whose: str) -> str:
-    """Put into words what a value of synchronous_commit does to commits.
-
-    ``whose`` is "" for the server's value, or a text such as " of role app" for an override.
-    """
-    commits, setting = f"commits{whose}", f"synchronous_commit is {canonical(value)}"
+def _unsafe_value(effect: Effect, value: str, commits: str, advice: str, *, blocks_all: bool) -> Finding:
+    """Describe what a value of synchronous_commit does to ``commits``, a text such as "commits of role app"."""
+    setting = f"synchronous_commit is {canonical(value)}"
     match effect:
         case Effect.UNCONFIRMED:
-            return f"{commits} do not wait for the stores: {setting}"
+            return commit_finding(effect, f"{commits} do not wait for the stores: {setting}", advice)
         case Effect.BLOCKED:
-            return f"{commits} never return: {setting}, and the stores do not replay"
+            text = f"{commits} never return: {setting}, and the stores do not replay"
+            return commit_finding(effect, text, advice, blocks_commits=blocks_all, traits=(Trait.FOREIGN_WAIT,))
         case Effect.BOUNDED:
-            return f"{commits} return up to max_lag before the stores have them: durability is async"
+            early = f"{commits} return up to max_lag before the stores have them"
+            return commit_finding(
+                effect, f"{early}: durability is async", _SYNC, plain_cause=f"{early}: the settings allow that"
+            )
         case Effect.UNKNOWN:
-            return f"unknown whether {commits} wait for the stores: {setting}"
+            return commit_finding(effect, f"unknown whether {commits} wait for the stores: {setting}", advice)
 
 
 def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
@@ -256,12 +270,17 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
     standbys have to stream.
     """
     if state.slot_lost:
-        text = f"commits wait: the primary no longer keeps the WAL for replication slot {state.slot}"
-        yield commit_finding(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
+        yield _held_back(
+            state,
+            f"the primary no longer keeps the WAL for replication slot {state.slot}",
+            Remedy(Command("protect"), ", or ", Command("snapshot")),
+            plain_cause="the primary no longer keeps the changes that the stores lack",
+        )
     if not state.sees_standbys:
         text = f"role {state.role} may not read pg_stat_replication"
         yield commit_finding(Effect.UNKNOWN, text, f"on the primary: GRANT pg_monitor TO {identifier(state.role)};")
         return
+
     named = [each for each in state.senders if each.name == us.lower()]
     if any(not each.ours and each.sync_state in {"sync", "quorum"} for each in named):
         text = f"another standby has the application_name {us}, and commits return on its confirmation"
@@ -273,52 +292,101 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
         text = "commits do not always wait for the stores: several other standbys share an application_name"
         yield commit_finding(Effect.UNCONFIRMED, text, "give each standby its own application_name")
         return
+
     ours = next((each for each in named if each.ours), None)
     yield from _draas_server(ours, state)
     if len(others) + 1 < count:
         missing = [name for name in dict.fromkeys(listed) if name not in {us.lower(), *others}]
-        yield from (_missing_agent(state, name, us) for name in missing if name.startswith(FILES_STANDBY))
-        if not missing or not all(name.startswith(FILES_STANDBY) for name in missing):
-            text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {len(others) + 1} are connected"
-            advice = f"{START_OTHER}, or take it out of synchronous_standby_names"
-            if state.manager is not None:
-                advice = f"{START_OTHER}; `threefold check` shows a value that holds after a fail-over"
-            yield commit_finding(Effect.BLOCKED, text, advice)
+        agents = [name for name in missing if name.startswith(FILES_STANDBY)]
+        yield from (_missing_agent(state, name, us) for name in agents)
+        if not missing or missing != agents:
+            yield _missing_standby(state, needed=count, connected=len(others) + 1)
     for link in state.agent_links or ():
         if link.awaited and link.lag_s >= _STALLED_S:
-            yield commit_finding(
-                Effect.BLOCKED, WAIT + stalled_agent(link.name), "see the log of `threefold files run`"
-            )
+            yield _stalled_agent(state, link.name)
 
 
-def stalled_agent(name: str) -> str:
-    """Say that the files agent with this standby name is connected, and confirms nothing."""
-    return f"{Phrase.AGENT} {name} has stopped confirming"
+def _held_back(state: PrimaryState, failure: str, remedy: str = "", **facts: Any) -> Finding:
+    """Report a failure of one of our standbys, for which commits wait unless the guard confirms them."""
+    if state.stand_in:  # the failure is then only the cause of the unprotected period
+        return commit_finding(Effect.UNCONFIRMED, failure, remedy, **facts)
+    return waiting_for(commit_finding(Effect.BLOCKED, failure, remedy, **facts))
 
 
 def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Finding]:
     """Yield the problem of the DRaaS server's connection ``ours``, if it is absent, not ready or not counted."""
     if ours is None:
         if not state.slot_lost:
-            text = f"commits wait: {Phrase.NO_SERVER} is connected to the primary"
-            yield commit_finding(Effect.BLOCKED, text, "threefold protect")
+            yield _held_back(
+                state,
+                "no DRaaS server is connected to the primary",
+                Command("protect"),
+                origin=Origin.SERVICE,
+                plain_cause="Threefold is not connected to the primary",
+            )
     elif ours.state != "streaming":
-        yield commit_finding(Effect.BLOCKED, f"commits wait: {Phrase.NOT_STREAMING} yet ({ours.state})")
+        yield _held_back(
+            state,
+            f"the DRaaS server is not streaming yet ({ours.state})",
+            explained_by=ANY_ORIGIN,
+            plain_cause=f"Threefold is not streaming yet ({ours.state})",
+        )
     elif ours.sync_state == "async" and ours.flushed is None:  # PostgreSQL shows this until the first confirmation
-        yield commit_finding(Effect.BLOCKED, f"commits wait: {Phrase.NOT_CONFIRMED} yet")
+        yield _held_back(
+            state,
+            "the DRaaS server has not confirmed yet",
+            explained_by=ANY_ORIGIN,
+            plain_cause="Threefold has not confirmed yet",
+        )
     elif ours.sync_state not in {"sync", "quorum"} and not state.stand_in:  # a guard may have its place
-        text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
-        yield commit_finding(Effect.UNCONFIRMED, text, "threefold check")
+        yield commit_finding(
+            Effect.UNCONFIRMED,
+            f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}",
+            Command("check"),
+            plain_cause=f"commits do not wait for the stores: the primary counts Threefold as {ours.sync_state}",
+        )
+
+
+def _missing_standby(state: PrimaryState, *, needed: int, connected: int) -> Finding:
+    """Describe the problem that commits wait for a standby that is not ours. The guard does not take its place."""
+    text = f"{state.standby_names!r} needs {needed} standbys, and {connected} are connected"
+    advice = "start the other standby, or take it out of synchronous_standby_names"
+    if state.manager is not None:
+        advice = Remedy(
+            "start the other standby; ", Command("check").quoted, " shows a value that holds after a fail-over"
+        )
+
+    values = [state.synchronous_commit or "", *(each.value for each in state.overrides)]
+    if any(confirmed(each, sync=True) is Confirmed.ON_PRIMARY for each in values):  # those users wait for no standby
+        return commit_finding(Effect.BLOCKED, WAIT + text, advice, traits=(Trait.FOREIGN_WAIT,))
+    return waiting_for(commit_finding(Effect.BLOCKED, text, advice, traits=(Trait.FOREIGN_WAIT,)))
 
 
 def _missing_agent(state: PrimaryState, name: str, us: str) -> Finding:
     """Describe the problem that commits wait for the files agent ``name``, which is absent or still scanning."""
     rest = (each for each in listed_standbys(state.standby_names) if each.startswith(FILES_STANDBY) and each != name)
     release = state.names_hint(standby_names(state.manager, rest, current=state.standby_names, us=us))
+    or_release = "" if state.stand_in else Remedy("; or to go on without it, ", release)
+
     if any(each.name == name for each in state.senders):
-        text = f"commits wait: {Phrase.AGENT} {name} has not confirmed yet: it scans its files"
-        return commit_finding(Effect.BLOCKED, text, f"wait; or to go on without it, {release}")
-    text = f"commits wait: {Phrase.AGENT} {name} {Phrase.NOT_CONNECTED} to the primary"
+        text = f"the files agent {name} has not confirmed yet: it scans its files"
+        return _held_back(state, text, Remedy("wait", or_release), explained_by=WHAT_STOPS_AN_AGENT)
+
+    text = f"the files agent {name} is not connected to the primary"
+    advice: str = Remedy(agent_command(name), or_release)
     if name not in state.agents:
-        return commit_finding(Effect.BLOCKED, f"{text}, and no [[files]] here waits for it", release)
-    return commit_finding(Effect.BLOCKED, text, f"{agent_command(name)}; or to go on without it, {release}")
+        text += ", and no [[files]] here waits for it"
+        advice = release
+    return _held_back(state, text, advice, origin=Origin.AGENT, explained_by=WHAT_STOPS_AN_AGENT)
+
+
+def _stalled_agent(state: PrimaryState, name: str) -> Finding:
+    """Describe the problem that the files agent ``name`` is connected, and confirms nothing."""
+    return _held_back(
+        state,
+        f"the files agent {name} has stopped confirming",
+        "see the log of `threefold files run`",
+        explained_by=WHAT_STOPS_AN_AGENT,
+        traits=(Trait.STALLED,),
+        names=(name,),
+    )

@@ -20,6 +20,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import literal
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.cluster_manager import Manager, PatroniVersion, Tool, is_ours
@@ -114,7 +115,7 @@ def hint(manager: Manager | None, settings: Mapping[str, str], *, current: str =
     if manager is None:
         return f"on the primary: {change(None, settings)}"
     if manager.altered.intersection(settings):
-        return f"`threefold check` shows the steps: ALTER SYSTEM hides the value of {manager.tool}"
+        return Remedy(Command("check").quoted, f" shows the steps: ALTER SYSTEM hides the value of {manager.tool}")
     if manager.tool is Tool.CLOUDNATIVEPG:
         return f"in {_resource(manager)}: spec: {_flow(_spec(manager, settings))}"
     replaces = NAMES in settings and replaced_standbys(manager, current, settings[NAMES])

@@ -12,6 +12,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.output.json_value import json_value
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_chain import StoredChain
@@ -100,7 +101,7 @@ class StoredFork:
         body = _FORMAT.seal(json_value(asdict(fork)), KEY, self._keyring, nonce_from(self._clock.new_id()))
         answers = await write_beacon(self._stores, KEY, body)
         if sum(answer is None for answer in answers.values()) < QUORUM:
-            raise Unavailable("too few stores answer", hint="threefold store status")
+            raise Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)
 
 
 def _ask(stores: tuple[str, ...], decode: Callable[[bytes], OpenFork]) -> Procedure[BeaconCopies[OpenFork]]:
@@ -122,7 +123,11 @@ def _ask(stores: tuple[str, ...], decode: Callable[[bytes], OpenFork]) -> Proced
         if is_decided(answers):
             return copies_in(answers)
         yield Pause(_RETRY_PAUSE_S)
-    raise Unavailable("too few stores answer to tell whether the log has an open fork", hint="threefold store status")
+    raise Unavailable(
+        "too few stores answer to tell whether the log has an open fork",
+        hint="threefold store status",
+        origin=Origin.STORES,
+    )
 
 
 def _fork_from(record: dict[str, Any]) -> OpenFork:

@@ -36,6 +36,7 @@ from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.report import Report
 from threefold.protect.registry import registration
 from threefold.protect.registry.known_processes import COMMANDS, EARLIER_BUILDS, LEADER, KnownProcess, why_held_back
@@ -279,7 +280,9 @@ def _succeeded(answers: Mapping[str, object]) -> set[str]:
 
 def _unknown() -> Unavailable:
     return Unavailable(
-        "too few stores answer to know which versions of Threefold run", hint="see `threefold store status`"
+        "too few stores answer to know which versions of Threefold run",
+        hint="see `threefold store status`",
+        origin=Origin.STORES,
     )
 
 

@@ -12,9 +12,10 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from threefold.kernel.output.finding import Finding, Severity, gravest_first
-from threefold.kernel.output.finding_format import json_fields
+from threefold.protect.reports.stored_findings import finding_from, finding_record
 
 OVERDUE: Final = "check-overdue"
+ERASED: Final = "stores-erased"  # the id of the finding of erased_stores.py
 _MAX_PUBLISHED: Final = 10  # for each check: the beacon is written every two seconds
 
 Results = Mapping[str, tuple[Finding, ...]]  # by the name of the check; an absent one is unknown
@@ -94,18 +95,12 @@ def reported(results: Results) -> tuple[Finding, ...]:
     return gravest_first(each for each in every if each.severity is not Severity.OK and not each.is_reminder)
 
 
-def to_record(results: Results) -> dict[str, list[dict[str, str]]]:
+def to_record(results: Results) -> dict[str, list[dict[str, Any]]]:
     """Convert the faults and notes for the leader's beacon."""
     shown = {name: reported({name: found})[:_MAX_PUBLISHED] for name, found in results.items()}
-    return {name: [json_fields(each) for each in found] for name, found in shown.items() if found}
+    return {name: [finding_record(each) for each in found] for name, found in shown.items() if found}
 
 
 def from_record(record: Mapping[str, Any]) -> Results:
-    """Read the results in a beacon. A severity of a later version counts as a warning."""
-    severities = {each.value: each for each in Severity}
-
-    def finding(fields: Mapping[str, str]) -> Finding:
-        severity = severities.get(fields["severity"], Severity.WARNING)
-        return Finding(fields["id"], severity, fields["cause"], fields["remedy"], fields["consequence"])
-
-    return {name: tuple(map(finding, found)) for name, found in record.items()}
+    """Read the results in a beacon."""
+    return {name: tuple(map(finding_from, found)) for name, found in record.items()}

@@ -12,10 +12,11 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
-from threefold.health.rules.causes import ERASED
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
+from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.kernel.output.words import together
+from threefold.protect.reports.check_results import ERASED
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.receipts import exists
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
@@ -23,9 +24,12 @@ from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page, Unmarked
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 
-_REMEDY: Final = (
+_REMEDY: Final = Remedy(
     "this does not heal by itself, and it can be an attack. Stores that keep deleted objects can be read as they "
-    f"were: docs/howto/survive-an-attack.md. Without such stores, begin a new log: {NEW_LOG_PAGE}"
+    "were: ",
+    ManualPage("docs/howto/survive-an-attack.md"),
+    ". Without such stores, begin a new log: ",
+    ManualPage(NEW_LOG_PAGE),
 )
 
 
@@ -70,7 +74,7 @@ class Contents:
         if unmarked := self._having(Content.UNMARKED):
             disks = f"the disk of {' or '.join(unmarked)} is not mounted"
             cause += ", or their disks are not mounted" if unmarked == self.erased else f", unless {disks}"
-            remedy = f"if only {disks}, mount it. Otherwise {remedy}"
+            remedy = Remedy(f"if only {disks}, mount it. Otherwise ", remedy)
 
         if left := self._having(Content.LOG):
             consequence = f"only the store {together(left)} is left"
@@ -80,7 +84,7 @@ class Contents:
             consequence = f"{together(silent)} does not answer, so the database's server may have the only copy"
         else:
             consequence = f"the database's server {'may have' if unmarked else 'now has'} the only copy"
-        return Finding(ERASED, Severity.CRITICAL, cause, remedy, consequence, subject="stores")
+        return Finding(ERASED, Severity.CRITICAL, cause, remedy, consequence, subject="stores", origin=Origin.STORES)
 
     def _having(self, *contents: Content) -> list[str]:
         return [name for name, content in self.stores.items() if content in contents]

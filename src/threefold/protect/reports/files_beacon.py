@@ -7,14 +7,18 @@ pending. The beacon's age therefore says nothing. Whether the agent runs is seen
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.finding import Finding, Origin, Severity
+from threefold.kernel.output.plain_terms import plain_terms
+from threefold.protect.reports.stored_findings import FACTS, facts_record, with_facts
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
 
@@ -37,13 +41,19 @@ class FilesProblemKind(StrEnum):
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 
 
-@dataclass(frozen=True, slots=True)
-class FilesProblem:
-    """A problem that a files agent reports about a set. ``kind`` is a `FilesProblemKind`, or one of a later version."""
+def files_problem(kind: str, cause: str, remedy: str = "") -> Finding:
+    """Report a problem of a set. Its id is ``kind``: a `FilesProblemKind`, or one of a later version."""
+    severity = Severity.CRITICAL if kind == FilesProblemKind.FAILING else Severity.WARNING
+    return Finding(kind, severity, cause, remedy)
 
-    kind: str
-    message: str
-    hint: str = ""
+
+def files_failure(error: ThreefoldError) -> Finding:
+    """Report that nothing of a set is stored now because of this error."""
+    return replace(
+        files_problem(FilesProblemKind.FAILING, error.message, error.hint),
+        explained_by=(Origin.STORES, Origin.LINE) if isinstance(error, Unavailable) else (),
+        plain_cause=plain_terms(error.message),
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +97,7 @@ class SetStatus:
     pending_since: str = ""
     pending_paths: tuple[str, ...] = ()  # the first few, escaped
     first_copy: bool = False  # the pending files were never stored
-    problems: tuple[FilesProblem, ...] = ()
+    problems: tuple[Finding, ...] = ()  # results of `files_problem`
     accepted: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
     watches: int = 0  # the folders that need an inotify watch; 0 if they are not counted
@@ -128,7 +138,9 @@ def beacon_key(standby: str) -> str:
 async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, keyring: Keyring, clock: Clock) -> bool:
     """Write a files agent's beacon to the stores, and return whether two of them accepted it."""
     key = beacon_key(status.standby)
-    answers = await write_beacon(stores, key, _FORMAT.seal(asdict(status), key, keyring, nonce_from(clock.new_id())))
+    answers = await write_beacon(
+        stores, key, _FORMAT.seal(_agent_record(status), key, keyring, nonce_from(clock.new_id()))
+    )
     return sum(answer is None for answer in answers.values()) >= QUORUM
 
 
@@ -145,6 +157,26 @@ async def find_agent(
     return newest, newest is not None or copies.absent >= QUORUM
 
 
+def set_record(status: SetStatus) -> dict[str, Any]:
+    """Return the fields of a set's status, as the beacon and `threefold status --json` name them."""
+    problems = [
+        {"kind": each.id, "message": each.cause, "hint": each.remedy, FACTS: facts_record(each)}
+        for each in status.problems
+    ]
+    return asdict(status) | {"problems": problems}
+
+
+def _agent_record(status: AgentStatus) -> dict[str, Any]:
+    return asdict(status) | {"sets": [set_record(each) for each in status.sets]}
+
+
+def _problem_from(record: Mapping[str, Any], set_name: str) -> Finding:
+    problem = files_problem(record["kind"], record["message"], record.get("hint", ""))
+    # The facts of an earlier release's problem are found by the id that it has in the status.
+    in_status = replace(problem, id=f"files/{set_name}/{problem.id}")
+    return replace(with_facts(in_status, record.get(FACTS)), id=problem.id)
+
+
 def _status(record: Mapping[str, Any]) -> AgentStatus:
     """Convert the JSON record of an agent's beacon into an `AgentStatus`, without fields of later versions."""
     return AgentStatus(**known_fields(AgentStatus, record) | {"sets": tuple(map(_set, record["sets"]))})
@@ -152,7 +184,7 @@ def _status(record: Mapping[str, Any]) -> AgentStatus:
 
 def _set(record: Mapping[str, Any]) -> SetStatus:
     """Convert the JSON record of one set in an agent's beacon into a `SetStatus`."""
-    problems = tuple(FilesProblem(**known_fields(FilesProblem, each)) for each in record["problems"])
+    problems = tuple(_problem_from(each, record["name"]) for each in record["problems"])
     texts = {name: tuple(record.get(name, ())) for name in ("pending_paths", "accepted", "notes")}
     restore = RestoreLeft(**known_fields(RestoreLeft, record["restore"])) if record.get("restore") else None
     return SetStatus(**known_fields(SetStatus, record) | texts | {"problems": problems, "restore": restore})

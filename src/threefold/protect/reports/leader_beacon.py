@@ -28,10 +28,19 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring, outdated_key_file
 from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.primary.agent_links import AgentLink
-from threefold.protect.primary.commit_wait import CommitReport, problem_from_record, problem_record
+from threefold.protect.primary.commit_wait import WAIT, CommitReport, Effect, commit_finding, effect_of
 from threefold.protect.reports.check_results import Results, from_record, to_record
 from threefold.protect.reports.line_report import LineReport
+from threefold.protect.reports.stored_findings import (
+    FACTS,
+    facts_record,
+    finding_from,
+    finding_record,
+    with_facts,
+    with_facts_of_text,
+)
 from threefold.protect.reports.survival import Kept
 from threefold.protect.reports.wait_history import History
 from threefold.storage.quorum.constants import QUORUM
@@ -52,11 +61,13 @@ WAKE_S: Final = 2 * WAKE_POLL_S  # the longest time until it has read a request 
 SILENCE_S = 10.0
 # The same for a server that was started to take over (``protect --wait``): two and a half beacon periods.
 SILENCE_WAITING_S = 5.0
+# An observer calls a leader silent if its last report is older than this.
+LEADER_SILENT_S: Final = 10.0
 _LATER: Final = "+"  # the key in ``puts_per_store`` of the fields that the first version does not know
 _LATER_FIELDS: Final = ("commits", "accepted_s", "voters", "part", "snapshot_pending", "history")
 # These are later fields too, and are stored only if they are set.
 PACE_FIELDS: Final = ("idle_s", "paused_s", "is_sparse", "spared", "skipped_s")
-_OPTIONAL_FIELDS: Final = ("line", "bundled", "receipts", "set_back", "keeping")
+_OPTIONAL_FIELDS: Final = ("line", "bundled", "receipts", "set_back", "keeping", "barred")
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +131,7 @@ class LeaderStatus:
     receipts: Mapping[str, Sequence[str]] = field(default_factory=dict)
     set_back: Sequence[str] = ()  # a later field: the stores that are filled, because they returned to an older state
     keeping: tuple[Kept, ...] = ()  # a later field: what each store keeps; empty before the first probe
+    barred: Finding | None = None  # a later field: why a catch-up keeps this server from leading, as in ``reason``
 
     @property
     def waits_for_line(self) -> bool:
@@ -134,8 +146,30 @@ def leader_record(status: LeaderStatus) -> dict[str, Any]:
     """Return the fields of a leader's status, as its beacon and `threefold status --json` name them."""
     record = asdict(status)
     if status.commits is not None:
-        record["commits"]["problems"] = [problem_record(each) for each in status.commits.problems]
+        record["commits"]["problems"] = [_problem_record(each) for each in status.commits.problems]
+    record["barred"] = status.barred and finding_record(status.barred)
     return record
+
+
+def _problem_record(problem: Finding) -> dict[str, Any]:
+    """Return a problem of the primary's commits in the form that it has in a beacon."""
+    texts = {"effect": effect_of(problem).value, "text": problem.text, "hint": problem.remedy}
+    return {**texts, FACTS: facts_record(problem)}
+
+
+def _problem_from(record: Mapping[str, Any]) -> Finding:
+    problem = commit_finding(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
+    return with_facts(problem, record.get(FACTS))
+
+
+def _barred_from(record: Mapping[str, Any]) -> Finding | None:
+    """Read why a catch-up keeps the server from leading. An earlier release says that only in the beacon's reason."""
+    if record.get("barred"):
+        return finding_from(record["barred"])
+    if record["state"] != "waiting-for-primary" or not record["reason"].startswith(WAIT):
+        return None
+    cause, _, remedy = record["reason"].partition("; ")
+    return with_facts_of_text(Finding("leader", Severity.CRITICAL, cause, remedy))
 
 
 def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
@@ -166,7 +200,7 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
     record["stores"] = tuple(StoreLine(**known_fields(StoreLine, line)) for line in record["stores"])
     record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
     if (commits := record.get("commits")) is not None:
-        problems = tuple(problem_from_record(each) for each in commits["problems"])
+        problems = tuple(_problem_from(each) for each in commits["problems"])
         links = commits.get("agents")
         agents = None if links is None else tuple(AgentLink(**known_fields(AgentLink, each)) for each in links)
         record["commits"] = CommitReport(
@@ -180,6 +214,7 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
         record["line"] = LineReport(**known_fields(LineReport, record["line"]))
     record["keeping"] = tuple(Kept(**known_fields(Kept, each)) for each in record.get("keeping", ()))
     record["checks"] = from_record(record.get("checks", {}))
+    record["barred"] = _barred_from(record)
     return LeaderStatus(**known_fields(LeaderStatus, record))
 
 

@@ -9,13 +9,12 @@ from __future__ import annotations
 from collections.abc import Mapping
 from math import inf
 
-from threefold.health.rules.protection import LEADER_SILENT_S
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.metrics import Histogram
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.check_results import Results
-from threefold.protect.reports.leader_beacon import WAKE_S, LeaderStatus, sequence
+from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, WAKE_S, LeaderStatus, sequence
 from threefold.protect.reports.line_meter import LineMeter
 from threefold.protect.reports.survival import Kept
 from threefold.storage.stores.beacons import BeaconCopies

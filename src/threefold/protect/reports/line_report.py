@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.output.words import plural, size
 from threefold.storage.quorum.constants import STORES
 
@@ -91,8 +91,15 @@ def too_slow(line: LineReport) -> Finding | None:
     if not 0 < line.rate < line.average_need:
         return None
     figures = f"it carries {bits(line.rate)}, and the application needs {bits(line.average_need)} on average"
-    consequence = "the copies in the stores fall further behind"
-    return Finding(TOO_SLOW, Severity.WARNING, f"the line is too slow ({figures})", _WRITE_LESS, consequence, "line")
+    return Finding(
+        TOO_SLOW,
+        Severity.WARNING,
+        f"the line is too slow ({figures})",
+        _WRITE_LESS,
+        consequence="the copies in the stores fall further behind",
+        subject="line",
+        explained_by=(Origin.LINE,),
+    )
 
 
 def bits(rate: float) -> str:

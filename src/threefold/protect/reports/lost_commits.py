@@ -14,6 +14,7 @@ from enum import StrEnum
 from typing import Final
 
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, FreeText, Remedy
 from threefold.kernel.output.words import plural
 from threefold.storage.quorum.history import EarlierPart
 
@@ -130,7 +131,7 @@ class Loss:
     @property
     def accept_command(self) -> str:
         """Return the command with which a person accepts this loss."""
-        return f"threefold status --accept-loss {self.id}"
+        return Command("status", "--accept-loss", str(self.id))
 
 
 def amount(count: LossCount | None) -> str:
@@ -168,11 +169,15 @@ def remedy(loss: Loss, separator: str = "\n") -> str:
     Each step ends with its command. ``separator`` stands between the steps.
     """
     if loss.count is None:
-        return f"`threefold protect` counts them, and logs a failure; to go on without them: {loss.accept_command}"
+        return Remedy(
+            "`threefold protect` counts them, and logs a failure; to go on without them: ", loss.accept_command
+        )
     if not loss.count.command:
-        return f"no snapshot precedes them, so they cannot be recovered; to end this report: {loss.accept_command}"
-    recover = f"recover them into a copy: {loss.count.command}"
-    return f"{recover}{separator}when you have what you need: {loss.accept_command}"
+        return Remedy(
+            "no snapshot precedes them, so they cannot be recovered; to end this report: ", loss.accept_command
+        )
+    recover = Remedy("recover them into a copy: ", FreeText(loss.count.command))  # the stored count has it as a text
+    return Remedy(recover, separator, "when you have what you need: ", loss.accept_command)
 
 
 def describe(loss: Loss) -> str:

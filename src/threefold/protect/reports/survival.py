@@ -12,7 +12,8 @@ from math import inf
 from typing import Any, Final
 
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.remedy import Remedy
 from threefold.kernel.output.words import duration, exact_duration, plural, sentence, together
 from threefold.protect.applications.acceptance import accept_hint
 from threefold.storage.stores.keeping import ATTACK_PAGE, Keeping
@@ -66,8 +67,12 @@ def reductions(stores: Iterable[Kept]) -> Iterator[Finding]:
             cause = f"store {each.store} keeps deleted copies for {periods}"
         else:
             continue
-        remedy = f"this can prepare an attack ({ATTACK_PAGE}): set it back, or if it is intended, {accept_hint(name)}"
-        yield Finding(name, Severity.WARNING, cause, remedy, subject=f"keeping of {each.store}")
+        remedy = Remedy(
+            "this can prepare an attack (", ATTACK_PAGE, "): set it back, or if it is intended, ", accept_hint(name)
+        )
+        yield Finding(
+            name, Severity.WARNING, cause, remedy, subject=f"keeping of {each.store}", traits=(Trait.NAMES_ACCEPT,)
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,8 +103,10 @@ class Survival:
     def finding(self) -> Finding:
         """Return the judgement for `threefold check`. Its warning is advice, and changes no state."""
         severity = Severity.OK if self.survives else Severity.WARNING
-        remedy = "" if self.survives else f"let two stores keep deleted copies: {ATTACK_PAGE}"
-        return Finding(DELETABLE, severity, self._count(), remedy, self._consequence(), subject="attack")
+        remedy = "" if self.survives else Remedy("let two stores keep deleted copies: ", ATTACK_PAGE)
+        return Finding(
+            DELETABLE, severity, self._count(), remedy, self._consequence(), subject="attack", traits=(Trait.LIMIT,)
+        )
 
     def record(self) -> dict[str, Any]:
         """Return the judgement for --json."""

@@ -14,6 +14,7 @@ from functools import partial
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.output.finding import Origin
 from threefold.storage.line.carrier import Urgency
 from threefold.storage.line.sharing import the_line
 from threefold.storage.quorum import object_keys
@@ -77,6 +78,7 @@ def _too_few(
     return Unavailable(
         f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
         hint="two of the three stores are needed: see `threefold status`",
+        origin=Origin.STORES,
     )
 
 

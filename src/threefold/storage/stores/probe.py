@@ -53,7 +53,7 @@ LATENCY_SAMPLES = 12
 _CLOSING_S = 0.2  # until the client has seen that the server has closed a connection
 _LARGE_BYTES = 3 << 20  # more than any server stores inline with its metadata
 _ENTRY_BYTES = 8192  # the log entry of a small commit
-_NO_ANSWER_HINT = "check the store's address, credentials, permissions and bucket, then run `threefold check` again"
+_NO_ANSWER_HINT = "check the store's address, credentials, permissions and bucket"
 _OTHER_STORE_HINT = "use another store (docs/howto/stores lists those that pass)"
 _CONDITIONAL_HINT = (
     "this store does not apply If-None-Match atomically: use another store (docs/reference/stores.md); "

@@ -57,10 +57,10 @@ async def test_a_link_out_of_the_set_is_a_problem_until_it_is_followed(stores, r
         (root / "2026").symlink_to(tmp_path / "disk/2026")
         await running.commit()
         (problem,) = running.keeper.status().problems
-    assert (await doubts(stores)).notes == [f"at this moment: {problem.message}"]
+    assert (await doubts(stores)).notes == [f"at this moment: {problem.cause}"]
     assert not (await doubts(stores, before)).notes
 
-    source = FolderSource(root, follow=setting_in(problem.hint, "follow"))
+    source = FolderSource(root, follow=setting_in(problem.remedy, "follow"))
     async with keeping(stores, root, running.primary, source=source) as running:
         write_files(tmp_path, {"disk/2026/12/offer": b"o"})
         await running.commit()
@@ -76,7 +76,7 @@ async def test_a_link_that_is_no_longer_followed_is_no_absent_volume(stores, roo
         await running.commit()
     async with keeping(stores, root, running.primary) as running:
         (problem,) = running.keeper.status().problems
-    assert (problem.kind, setting_in(problem.hint, "follow")) == ("link-out", ["2026", "again"])
+    assert (problem.kind, setting_in(problem.remedy, "follow")) == ("link-out", ["2026", "again"])
 
 
 async def test_a_side_file_of_sqlite_is_only_excluded_with_its_database(stores, root, monkeypatch):
@@ -87,8 +87,8 @@ async def test_a_side_file_of_sqlite_is_only_excluded_with_its_database(stores, 
             await running.commit()
             await running.until(lambda: running.problems, "the open file")
             (problem,) = running.keeper.status().problems
-    assert "the database index.db needs this file" in problem.hint
-    assert all(map(excluding(setting_in(problem.hint, "exclude")), (b"index.db", b"index.db-wal", b"index.db-shm")))
+    assert "the database index.db needs this file" in problem.remedy
+    assert all(map(excluding(setting_in(problem.remedy, "exclude")), (b"index.db", b"index.db-wal", b"index.db-shm")))
 
 
 async def test_an_accepted_link_is_still_named_and_hides_no_other(stores, root, tmp_path):
@@ -224,10 +224,10 @@ async def test_commits_do_not_wait_for_a_large_log(stores, root, monkeypatch, si
             request()
             await running.commit()
         (problem,) = running.keeper.status().problems
-        assert excluding(setting_in(problem.hint, "exclude"))(b"[app].log")
+        assert excluding(setting_in(problem.remedy, "exclude"))(b"[app].log")
         request()
         assert running.send_wal() == running.keeper.confirmed
-        assert (await doubts(stores)).notes == [f"at this moment: {problem.message}"]
+        assert (await doubts(stores)).notes == [f"at this moment: {problem.cause}"]
         monkeypatch.setattr(observer, "OPEN_S", 0)
         await running.until(lambda: not running.keeper._observer._deferred and running.keeper.idle, "the log")
         assert (await stored_contents(stores))["[app].log"] == log.read_bytes()

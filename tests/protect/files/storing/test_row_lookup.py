@@ -98,7 +98,7 @@ async def test_only_files_that_stay_missing_are_a_problem(tmp_path):
             assert await status_after(lookup) == SetStatus("attachments", "", True)
         await insert([["a", "out/2", "loop", "../outside/2", "tmp/excluded", *(f"new/{n}" for n in range(300))]])
         (problem,) = (await status_after(lookup)).problems
-        assert (problem.kind, '"rows:attachments@306"' in problem.hint) == ("rows-without-files", True)
+        assert (problem.kind, '"rows:attachments@306"' in problem.remedy) == ("rows-without-files", True)
 
         await server.sql("ALTER TABLE uploads RENAME TO other")
         assert await lookup.look() < PACE.regular_s
@@ -160,7 +160,7 @@ async def test_a_day_without_a_lookup_is_a_problem(tmp_path, ready):
         seen.append((len(status.notes), [each.kind for each in status.problems]))
     await cancel_and_wait(task)
     assert seen == [(1, []), (1, ["lookup-fails"])]
-    assert '"lookup:attachments"' in status.problems[0].hint
+    assert '"lookup:attachments"' in status.problems[0].remedy
 
 
 @pytest.mark.parametrize(

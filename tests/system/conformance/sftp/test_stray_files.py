@@ -13,7 +13,6 @@ import pytest
 from tests.support.storage.sftp_servers import can_mount
 from threefold.health.checks.store_files import obstacle_finding
 from threefold.health.checks.store_room import room_finding
-from threefold.health.rules.cause_words import plain
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
@@ -49,9 +48,9 @@ async def repair(store, server, named: Path) -> None:
     ]
     finding = obstacle_finding("S1", outside, obstacles)
     assert finding.text.isprintable()
-    shown = re.fullmatch(r"store S1: (.*) (cannot be|has the wrong) .*", plain(finding.cause))[1]
+    shown = re.fullmatch(r"store S1: (.*) (cannot be|has the wrong) .*", finding.plain.cause)[1]
     assert subprocess.check_output(["bash", "-c", f"printf %s {shown}"]) == os.fsencode(named)
-    subprocess.run(["bash", "-ec", plain(finding.remedy).partition(": ")[2]], check=True)
+    subprocess.run(["bash", "-ec", finding.remedy.partition(": ")[2]], check=True)
     assert await store.obstacles() == []
 
 

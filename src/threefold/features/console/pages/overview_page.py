@@ -27,6 +27,7 @@ from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.remedy import Remedy, steps_of
 from threefold.kernel.output.words import duration
 from threefold.protect.reports.wait_history import STEP_S, History
 
@@ -155,9 +156,13 @@ def context_of(
     }
 
 
-def _way_out(lines: str) -> list[tuple[str, str]]:
-    """Split each line into its words and its command, which is empty if it has none."""
-    return [(words, command) for words, _, command in (line.partition(": ") for line in lines.splitlines())]
+def _way_out(way_out: str) -> list[tuple[str, str]]:
+    """Split each step into its words and what follows their colon: its command, which is empty if it has none."""
+    steps: list[tuple[str, str]] = []
+    for step in steps_of(way_out):
+        words, _, rest = step.parts[0].partition(": ")
+        steps.append((words, Remedy(rest, *step.parts[1:])))
+    return steps
 
 
 def _start(now: datetime, since_s: float | None) -> datetime | None:

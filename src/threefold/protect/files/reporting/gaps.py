@@ -13,10 +13,11 @@ from dataclasses import dataclass, field, replace
 from itertools import groupby, islice
 from typing import Final, NamedTuple
 
+from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
-from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
+from threefold.protect.reports.files_beacon import FilesProblemKind, files_problem
 from threefold.storage.files.file_version import shown, time_of
 from threefold.storage.files.set_objects import JournalEntry, JournalSummary, NoticeKind, SetNotice, Volume
 from threefold.storage.quorum.log_parts import part_of
@@ -101,7 +102,7 @@ class GapBook:
         self, name: str, location: str, accept: Sequence[str], summary: JournalSummary, run: int, line: int
     ) -> None:
         """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
-        self.problems: tuple[FilesProblem, ...] = ()
+        self.problems: tuple[Finding, ...] = ()
         self.accepted: tuple[str, ...] = ()
         self.notes: tuple[str, ...] = ()
         self._name = name
@@ -142,7 +143,7 @@ class GapBook:
             noticed += _limited([*reasons, *left])
             accepted += [_summary(left)] if left else []
             if reasons and kind in _PROBLEMS:
-                problems.append(FilesProblem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
+                problems.append(files_problem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
         self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.awaited_busy)
         self._keep_lasting(noticed, began_us, now_us)
 

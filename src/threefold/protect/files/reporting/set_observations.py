@@ -14,9 +14,10 @@ from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
 from threefold.kernel.output import words
+from threefold.kernel.output.finding import Finding
 from threefold.protect.files.reporting.gaps import MassChange
 from threefold.protect.files.sources.path_changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
-from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind
+from threefold.protect.reports.files_beacon import FilesProblemKind, files_problem
 from threefold.storage.files.file_version import Kind, Version, shown
 
 _PAUSE_US: Final = 120_000_000  # a longer pause between two changes begins the count again
@@ -116,7 +117,7 @@ class SetObservations:
         self.busy = BusyFiles()
         self.mass_change: MassChange | None = None
         self.is_empty_bucket = False
-        self.failure: FilesProblem | None = None
+        self.failure: Finding | None = None
         self.unreadable: dict[bytes, tuple[PathChange, str]] = {}
         self._location = location
         self._window_us = self._window_files = self._moved = self._first_lost_us = 0
@@ -185,7 +186,7 @@ class SetObservations:
         ):
             self.mass_change = MassChange(lost, self._first_lost_us, self._window_us)
 
-    def problems(self) -> Iterator[FilesProblem]:
+    def problems(self) -> Iterator[Finding]:
         """Yield the problems that the administrator cannot accept: a failure, an empty bucket, and unreadable files.
 
         gaps.py has the others.
@@ -193,7 +194,7 @@ class SetObservations:
         if self.failure:
             yield self.failure
         if self.is_empty_bucket:
-            yield FilesProblem(
+            yield files_problem(
                 FilesProblemKind.ROOT_MISSING,
                 f"{self._location} is missing or empty; the stored files are kept",
                 "is `path` in [[files]] right?",
@@ -204,7 +205,7 @@ class SetObservations:
             cause, remedy = "the agent cannot read it", "give the agent's user read access"
             if reason.startswith(HAS_KEY):
                 cause, remedy = "no store may have a store's key", "remove the key from the file"
-            yield FilesProblem(
+            yield files_problem(
                 FilesProblemKind.UNREADABLE,
                 f"not protected, because {cause}: {shown(path) or self._location} ({reason}){more}",
                 f"{remedy}, or add the path to `exclude`",

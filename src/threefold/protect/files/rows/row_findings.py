@@ -11,9 +11,10 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import accept_hint, is_accepted
-from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
+from threefold.protect.reports.files_beacon import FilesProblemKind, SetStatus, files_problem
 
 _MAX_UNCHECKED: Final = timedelta(hours=24)
 
@@ -35,7 +36,7 @@ class RowSource:
 class RowFindings:
     """What a lookup of rows has found, as problems, accepted gaps and notes that are added to a `SetStatus`."""
 
-    problems: tuple[FilesProblem, ...] = ()
+    problems: tuple[Finding, ...] = ()
     accepted: tuple[str, ...] = ()
     notes: tuple[str, ...] = ()
 
@@ -70,7 +71,7 @@ def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings
         f"if they are permanently lost, {accept_hint(key)}"
     )
     text += f", {missing - allowed:,} more than accepted" if allowed else ""
-    return RowFindings((FilesProblem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
+    return RowFindings((files_problem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
 
 
 def not_permitted(denied: Mapping[str, ThreefoldError]) -> RowFindings:
@@ -95,7 +96,7 @@ def without_lookup(
     text = f"the files that rows refer to were not looked up in the stores since {since:%Y-%m-%d %H:%M} UTC"
     if is_accepted(key, accept):
         return RowFindings(accepted=(text,), notes=(note,))
-    problem = FilesProblem(
+    problem = files_problem(
         FilesProblemKind.LOOKUP_FAILS, f"{text}: {error.message}", "; or ".join([*hint, accept_hint(key)])
     )
     return RowFindings((problem,), notes=(note,))

@@ -30,9 +30,8 @@ from threefold.protect.files.storing.row_lookup import Ready, RowLookup
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.protect.reports.files_beacon import (
     AgentStatus,
-    FilesProblem,
-    FilesProblemKind,
     SetStatus,
+    files_failure,
     find_agent,
     write_agent,
 )
@@ -285,7 +284,7 @@ class Agent:
             except (Fenced, StoreReplacedError, UnknownMasterKey):
                 raise
             except ThreefoldError as error:
-                condition.failure = FilesProblem(FilesProblemKind.FAILING, error.message, error.hint)
+                condition.failure = files_failure(error)
             finally:
                 del self._keepers[each.name]
             is_restart = True
@@ -424,7 +423,7 @@ class Agent:
         for old, new in zip(earlier_sets, now.sets, strict=True):
             for problem in new.problems:
                 if problem.kind not in {each.kind for each in old.problems}:
-                    self._report(problem.message, level="error", set=new.name, hint=problem.hint)
+                    self._report(problem.cause, level="error", set=new.name, hint=problem.remedy)
             if new.pending_files and not old.pending_files and not new.starting:
                 self._report(
                     "storing in the background", set=new.name, files=new.pending_files, bytes=new.pending_bytes

@@ -37,7 +37,7 @@ from threefold.protect.files.storing.reporter import Reporter
 from threefold.protect.files.storing.reviews import look_for_containers, may_store_attributes, review_regularly
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
-from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
+from threefold.protect.reports.files_beacon import SetStatus, files_failure
 from threefold.storage.files.file_version import microseconds
 from threefold.storage.files.set_objects import NEVER_SCANNED
 from threefold.storage.stores.copy_order import quorum_rate
@@ -326,7 +326,7 @@ class Keeper:
             except ThreefoldError as error:
                 if self._set.waits:
                     raise
-                self._condition.failure = FilesProblem(FilesProblemKind.FAILING, error.message, error.hint)
+                self._condition.failure = files_failure(error)
                 return False
             if b"" in noticed.trees:
                 whole = True

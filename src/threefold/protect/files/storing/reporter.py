@@ -9,7 +9,9 @@ from collections.abc import Iterable, Sequence
 from itertools import islice
 from typing import Final
 
+from threefold.kernel.errors import Unavailable
 from threefold.kernel.output import words
+from threefold.kernel.output.finding import Finding
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.reporting.gaps import ObservedSet
 from threefold.protect.files.reporting.set_observations import SetObservations
@@ -19,7 +21,7 @@ from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.change_intake import ChangeBacklog
 from threefold.protect.files.storing.recorder import JournalRecorder
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
-from threefold.protect.reports.files_beacon import FilesProblem, FilesProblemKind, SetStatus
+from threefold.protect.reports.files_beacon import SetStatus, files_failure
 from threefold.storage.files.file_version import shown, time_of
 from threefold.storage.files.set_objects import Unstored
 from threefold.storage.stores.copy_order import are_arriving
@@ -115,10 +117,10 @@ class Reporter:
             left_out=dict(source.left_out) if isinstance(source, FolderSource) else {},
         )
 
-    def _stalled(self, recorder: JournalRecorder | None) -> Iterable[FilesProblem]:
+    def _stalled(self, recorder: JournalRecorder | None) -> Iterable[Finding]:
         """Yield a problem if an entry has waited for two stores for more than `_STALLED_S`, and no bytes arrive."""
         since = recorder.unsettled_since if recorder else None
         is_late = since is not None and self._clock.monotonic() - since > _STALLED_S
         if is_late and not are_arriving(self._set.stores.stores.values()):
             message = f"fewer than two stores have accepted changes for over {words.duration(_STALLED_S)}"
-            yield FilesProblem(FilesProblemKind.FAILING, message, "check the stores from the agent's host")
+            yield files_failure(Unavailable(message, hint="check the stores from the agent's host"))
