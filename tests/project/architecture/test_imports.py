@@ -63,7 +63,7 @@ def test_a_large_part_is_imported_only_by_the_commands_that_run_it(module: str) 
 @pytest.mark.parametrize(
     ("program", "libraries"),
     [
-        ("up.resident", "psycopg|pydantic|obstore|cryptography|typer|uvloop"),
+        ("up.resident_up", "psycopg|pydantic|obstore|cryptography|typer|uvloop"),
         ("console.asleep", "asyncio|rich|typer|psutil"),
         *(
             (each, "rich|prometheus_client|starlette")
