@@ -34,7 +34,7 @@ from threefold.host.init.for_database.file_choice import ApplicationPath, FileCh
 from threefold.host.init.for_database.new_folder import Choices, creating_folder
 from threefold.host.init.for_database.store_choice import DiskStoreChoice, RemoteStoreChoice, stores_of
 from threefold.host.init.for_database.store_trial import Trial, run_trial
-from threefold.host.init.for_database.stores_outlook import outlook_of
+from threefold.features.cost.stores_outlook import outlook_of
 from threefold.host.init.settings_change import store_secret
 from threefold.host.init.unattended_choices import Unattended, completed
 from threefold.kernel import local_files
