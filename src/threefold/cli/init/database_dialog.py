@@ -25,6 +25,7 @@ from threefold.cli.init.store_report import (
     verdict,
 )
 from threefold.cli.shared.common import execute
+from threefold.features.cost.stores_outlook import outlook_of
 from threefold.health.checks.survival import survival_of
 from threefold.health.requirements.applications import after_row_text
 from threefold.health.requirements.cluster_rules import one_address
@@ -34,7 +35,6 @@ from threefold.host.init.for_database.file_choice import ApplicationPath, FileCh
 from threefold.host.init.for_database.new_folder import Choices, creating_folder
 from threefold.host.init.for_database.store_choice import DiskStoreChoice, RemoteStoreChoice, stores_of
 from threefold.host.init.for_database.store_trial import Trial, run_trial
-from threefold.features.cost.stores_outlook import outlook_of
 from threefold.host.init.settings_change import store_secret
 from threefold.host.init.unattended_choices import Unattended, completed
 from threefold.kernel import local_files

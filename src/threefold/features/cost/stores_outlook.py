@@ -1,6 +1,6 @@
 """Predicts the delay and the price of the chosen stores, and finds a better choice if either is high.
 
-It sends no request: store_trial.py measures, and features/cost/bill_forecast.py has the prices' rules.
+It sends no request: host/init/for_database/store_trial.py measures, and bill_forecast.py has the prices' rules.
 """
 
 from __future__ import annotations

@@ -187,7 +187,7 @@ def _files(service: Service, system: SystemSettings, settings: Settings, agent: 
         service,
         arguments=(*service.arguments, "--standby", here[0]),
         reads_all=True,
-        watches=wanted_watches(local_paths(settings, here[0])),
+        watches=_wanted_watches(local_paths(settings, here[0])),
         bridged=True,
         turns=_turns(system),
     )
@@ -241,7 +241,7 @@ def _up(service: Service, system: SystemSettings, settings: Settings) -> Service
         environment={AS_SERVICE: "1", OWN_GUARD: "0"},
         folders=(home.folder, *console.folders),
         disks=tuple(map(home.disk, home.local_stores)),
-        watches=wanted_watches(path for agent in local_agents(settings) for path in local_paths(settings, agent)),
+        watches=_wanted_watches(path for agent in local_agents(settings) for path in local_paths(settings, agent)),
         starts_postgres=False,
         recovers=False,  # only into its own folder: the end of this service stops all its processes
     )
@@ -456,7 +456,7 @@ def _missing(system: SystemSettings, role: ProcessRole, setting: str) -> BadInpu
     )
 
 
-def wanted_watches(roots: Iterable[Path]) -> int:
+def _wanted_watches(roots: Iterable[Path]) -> int:
     """The limit for the sets at these paths, with room for growth; 0 without a set. Blocks."""
     counts = list(map(_folders, roots))
     return max(advised_watches(sum(counts)), _MIN_WATCHES) if counts else 0

@@ -136,7 +136,7 @@ class ExistingPrimarySteps:
         home = stack.home
         for store in home.local_stores:
             if store.name != self._request.new_store and not home.has_storage(store.name):
-                self._reports.warn(lost_store(home, store.name))
+                self._reports.warn(_lost_store(home, store.name))
         if home.local_stores:
             self._reports.note(Detail("starting the local storage servers"))
 
@@ -240,7 +240,7 @@ class ExistingPrimarySteps:
                     self._reports.warn(f"{error.message}. Its commits wait for Threefold, so the servers start now")
                     await self._start_servers(stack)
                 elif not (reported or self.began):
-                    self._reports.warn(primary_away(self._home, self.primary, error))
+                    self._reports.warn(_primary_away(self._home, self.primary, error))
                     reported = True
                     if settings.catch_up.token is not None and await _has_log(stack):
                         await self._start_servers(stack)
@@ -273,7 +273,7 @@ class ExistingPrimarySteps:
                     raise
                 self._reports.warn(with_hint(error))
         if not access.sufficient:
-            raise not_prepared(self._home, self.primary, access, applied=self._administrator is not None)
+            raise _not_prepared(self._home, self.primary, access, applied=self._administrator is not None)
         successor.remove_mark(self._home.settings)
         if self._administrator is not None:
             await self._allow_lookups(self._administrator)
@@ -453,7 +453,7 @@ def create_lost_store(home: Home, name: str) -> None:
             os.lchown(path, user.pw_uid, user.pw_gid)
 
 
-def not_prepared(home: Home, primary: ExistingPrimary, access: RoleAccess, *, applied: bool) -> Refused:
+def _not_prepared(home: Home, primary: ExistingPrimary, access: RoleAccess, *, applied: bool) -> Refused:
     """What the role lacks, with the steps as the hint. ``applied``: an administrator's login could not solve it."""
     problem = access.error.message if access.error else f"the role {primary.role} lacks pg_monitor"
     password = home.settings.system.password or "the file ~/.pgpass"
@@ -488,7 +488,7 @@ def not_prepared(home: Home, primary: ExistingPrimary, access: RoleAccess, *, ap
     return Refused(f"the primary is not prepared: {problem}", hint="\n".join(steps))
 
 
-def lost_store(home: Home, name: str) -> str:
+def _lost_store(home: Home, name: str) -> str:
     return (
         f"store {name} is not started: {home.storage(name).resolve()} is missing or empty. If its disk is elsewhere, "
         "set `folder` in its [[store]]. If it is lost, this creates it again and fills it: "
@@ -496,7 +496,7 @@ def lost_store(home: Home, name: str) -> str:
     )
 
 
-def primary_away(home: Home, primary: ExistingPrimary, error: ThreefoldError) -> str:
+def _primary_away(home: Home, primary: ExistingPrimary, error: ThreefoldError) -> str:
     lost = "Only if all its servers are lost:" if has_several(primary.dsn) else "If it is lost:"
     return "\n".join([error.message, f"Waiting for it. {lost}", *recovery_steps(home, primary)])
 

@@ -15,8 +15,7 @@ from urllib.parse import urlsplit
 
 from threefold.host.init.ports import localhost_problem, port_problem
 from threefold.host.process_table import ProcessRole, roles_under_up, warm_standby_folder
-from threefold.host.up.shutdown import RunningServer as Running
-from threefold.host.up.shutdown import servers
+from threefold.host.up.shutdown import RunningServer, servers
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries, major_of
@@ -109,7 +108,7 @@ def obstacles(home: Home, *, new_store: str | None = None, stores_only: bool = F
     ]
 
 
-def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
+def _listeners(home: Home, running: list[RunningServer]) -> Iterator[Listener]:
     """All servers and their addresses. Servers that already run get no port problem: they are reported separately."""
     names = {each.name for each in running}
     names |= {"records", "plan"} if "console" in names else set()
