@@ -9,10 +9,8 @@ from typing import Final
 
 from rich.markup import escape
 
-from threefold.cli.records.options import (
-    ChangesOptions,
-    command_options,
-)
+from threefold.cli.records.options import ChangesOptions
+from threefold.cli.records.repeated_options import command_options
 from threefold.cli.records.run_question import ask, local_moment
 from threefold.features.undo.log.file_names import describe_counts
 from threefold.features.undo.records_results import ChangeList, ChangeSummary

@@ -1,20 +1,13 @@
-"""The options and the help of `threefold records`, and which of the options a printed command has to repeat."""
+"""The options and the help of `threefold records`."""
 
-from __future__ import annotations
-
-import os
-import shlex
-from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from threefold.cli.shared.find_settings import find_settings
 from threefold.cli.shared.options import (
     KeyOptions,
     MetricsListen,
 )
-from threefold.kernel.errors import BadInput
 
 Since = Annotated[
     str | None,
@@ -190,24 +183,3 @@ class WatchOptions(RecordsOptions, work="watch_changes:watch"):
     database: Database = None
     role: ServerRole = None
     metrics_listen: MetricsListen = None
-
-
-def command_options(given: RecordsOptions) -> str:
-    """The options that the next command needs again, each after a blank."""
-    words = ["--database", given.database] if given.database else []
-    if given.role:
-        words += ["--role", given.role]
-    if given.config != _default_config():
-        words += ["--config", str(given.config)]
-    if given.passphrase_file:
-        words += ["--passphrase-file", str(given.passphrase_file)]
-    for file in given.share_file or ():
-        words += ["--share-file", str(file)]
-    return "".join(f" {shlex.quote(word)}" for word in words)
-
-
-def _default_config() -> Path | None:
-    try:
-        return Path(os.environ.get("THREEFOLD_CONFIG") or find_settings(Path()))
-    except BadInput:
-        return None

@@ -5,13 +5,8 @@ from __future__ import annotations
 from dataclasses import asdict
 
 from threefold.cli.records import records_view
-from threefold.cli.records.options import (
-    FindOptions,
-    HistoryOptions,
-    RecordsRestoreOptions,
-    UndoOptions,
-    command_options,
-)
+from threefold.cli.records.options import FindOptions, HistoryOptions, RecordsRestoreOptions, UndoOptions
+from threefold.cli.records.repeated_options import command_options
 from threefold.cli.records.run_question import ask, local_moment
 from threefold.cli.shared.common import user_at_host
 from threefold.features.undo.records_results import Author, RestoreRequest, UndoRequest

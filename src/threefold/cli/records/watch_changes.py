@@ -7,10 +7,8 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Final
 
-from threefold.cli.records.options import (
-    WatchOptions,
-    command_options,
-)
+from threefold.cli.records.options import WatchOptions
+from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
 from threefold.features.cost.price_table import terms_of
 from threefold.features.undo.alerts.alert_rules import AlertRules
