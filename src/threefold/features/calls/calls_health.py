@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from typing import TYPE_CHECKING
 
-from threefold.health.checks.context import HOUR_S, Context
 from threefold.health.health_feature import HealthFeature
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.protect.reports.check_results import Check, FindingKind
+from threefold.protect.reports.check_results import HOUR_S, Check, FindingKind
+
+if TYPE_CHECKING:  # a sentinel does not load the checks
+    from threefold.health.checks.context import Context
 
 
 class CallsHealth(HealthFeature):

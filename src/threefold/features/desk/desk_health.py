@@ -7,18 +7,20 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from threefold.health.checks.context import HOUR_S, LOCAL_S, MINUTE_S, Context
-from threefold.health.checks.receivers import lasting_failure
 from threefold.health.health_feature import HealthFeature
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import moment
 from threefold.kernel.protocols.desk_protocol import DeskState, from_record
-from threefold.protect.reports.check_results import Check, FindingKind, InStatus
+from threefold.protect.reports.check_results import HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
 from threefold.settings.sections.sections import Settings
+
+if TYPE_CHECKING:  # a sentinel does not load the checks
+    from threefold.health.checks.context import Context
+
 
 _AWAY: Final = "desk-away"
 _FEED: Final = "desk-feed"
@@ -81,6 +83,7 @@ async def check_mail(context: Context) -> list[Finding]:
     if not context.settings.desk.here:
         return []
     from threefold.features.desk.desk_client import notice_test  # noqa: PLC0415 - only at a desk
+    from threefold.health.checks.receivers import lasting_failure  # noqa: PLC0415
 
     test = notice_test(context.settings)
     reason = await lasting_failure(test, context) if test else "no mail server is set"

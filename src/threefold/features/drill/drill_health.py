@@ -12,7 +12,6 @@ from threefold.features.drill.reports.drill_schedule import DrillHistory, DrillS
 from threefold.features.drill.reports.report_words import reservation
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.drill.reports_wiring import schedule_of
-from threefold.health.checks.context import Context
 from threefold.health.checks.job_checks import JOB_INTERVAL_S, as_reminders
 from threefold.health.facts.fact_cache import Fact, KnownFacts, StoredFact, known
 from threefold.health.facts.fact_table import NEVER, newest_time
@@ -28,7 +27,8 @@ from threefold.recover.estimate.estimate import Rates
 from threefold.settings.sections.sections import Settings
 from threefold.storage.traffic import request_counts
 
-if TYPE_CHECKING:  # the monitor does not load the status
+if TYPE_CHECKING:  # a sentinel loads neither the checks nor the status
+    from threefold.health.checks.context import Context
     from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 
 AGE: Final = Metric(

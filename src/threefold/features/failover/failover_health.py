@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from threefold.features.failover.states import SystemState, state_after
 from threefold.health.alerts.alerts_wiring import receivers_of
-from threefold.health.checks.context import Context
 from threefold.health.facts.fact_table import SITE_AGENTS
 from threefold.health.health_feature import HealthFeature
 from threefold.health.monitor.leader_watch import SITE_INTERVAL_S, LeaderWatch, LedSite, Watched
@@ -31,7 +30,8 @@ from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus
 from threefold.protect.sites.switch_steps import StepKind, Switch, Switches
 from threefold.settings.sections.sections import Settings
 
-if TYPE_CHECKING:  # the monitor does not load the status
+if TYPE_CHECKING:  # a sentinel loads neither the checks nor the status
+    from threefold.health.checks.context import Context
     from threefold.health.status.system_status import ProtectionStatus, Sites, SystemStatus
 
 _MAX_BEACON_AGE_S: Final = 5 * SILENCE_S  # by the clocks of two machines

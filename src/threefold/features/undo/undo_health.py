@@ -17,10 +17,10 @@ from threefold.health.alerts.messages import Message
 from threefold.health.facts.fact_cache import Fact, StoredFact
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.health_feature import HealthFeature
-from threefold.health.status.seen import process_state
 from threefold.health.status.status_lines import LineScope, StatusLine, Tone
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.machine.machine_id import process_state
 from threefold.kernel.output.words import duration, plural
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.succession import Succession

@@ -1,4 +1,4 @@
-"""The checks of a system. check_list.py lists them, with how often each runs; the other modules have their code.
+"""The checks of a system. check_list.py lists and describes them; the other modules have their code.
 
 `threefold check` runs all of them (on_request.py), and the leader on schedule (health/monitor/check_runner.py).
 """

@@ -29,11 +29,11 @@ from threefold.health.checks import (
     store_room,
     unlogged,
 )
-from threefold.health.checks.context import DAY_S, HOUR_S, LOCAL_S, MINUTE_S, Context
+from threefold.health.checks.context import Context
 from threefold.health.checks.job_checks import JobChecks
 from threefold.health.health_feature import HealthFeatures, with_inserted
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.protect.reports.check_results import Check, FindingKind, InStatus
+from threefold.protect.reports.check_results import DAY_S, HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
 from threefold.protect.reports.line_report import TOO_SLOW
 from threefold.protect.reports.survival import REDUCED
 from threefold.upkeep.prune.store_clocks import SYNCHRONIZE

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
-from typing import Final
 
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.checks.store_room import KeptOnServers
@@ -14,11 +13,6 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.survival import Kept
 from threefold.settings.sections.sections import Settings
-
-LOCAL_S: Final = 10.0  # the interval of a check that reads only small files of this machine
-MINUTE_S: Final = 60.0
-HOUR_S: Final = 3600.0
-DAY_S: Final = 24 * HOUR_S
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -25,7 +25,6 @@ from threefold.postgres.sql import read_only_session
 from threefold.protect.components import Components, journal_of
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.open_fork import OpenFork
-from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.registry import registration
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import LeaderStatus
@@ -196,6 +195,12 @@ async def _recent_host(parts: Components, key: str) -> str:
     return process.host
 
 
+async def _read_open_fork(access: StoreAccess) -> OpenFork | None:
+    from threefold.protect.production.stored_fork import StoredFork  # noqa: PLC0415 - a sentinel never asks
+
+    return await StoredFork(access.stores, access.keyring, access.clock).read_open()
+
+
 async def _read_held_back(parts: Components, primary: PrimaryAddress) -> ThreefoldError | None:
     from threefold.health.requirements.log_check import held_back  # noqa: PLC0415 - only without a leader
 
@@ -295,7 +300,7 @@ LOSSES: Final[Fact[[StoreAccess, LeaderStatus | None], tuple[Loss, ...] | None]]
 # None says that no fork is open.
 OPEN_FORK: Final[StoredFact[OpenFork | ThreefoldError | None]] = Fact(
     name="fork",
-    read=lambda access: StoredFork(access.stores, access.keyring, access.clock).read_open(),
+    read=_read_open_fork,
     is_known=lambda _: True,
     after_error=lambda error: error,
 )

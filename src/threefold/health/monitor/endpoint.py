@@ -108,9 +108,12 @@ def listen_on_first(host: str, ports: Iterable[int]) -> socket.socket:
 
 
 class TargetFile:
-    """The file that tells Prometheus where this process serves its metrics.
+    """The file that tells Prometheus where this process serves its metrics (file-based service discovery).
 
     It is ``NAME.json`` in ``folder``, or ``NAME.2.json`` if a running process has that name. Raises OSError.
+
+    The file stays when the process ends, so that Prometheus reports the process as down. Its port stays reserved:
+    otherwise another process could answer in place of the dead one. A process whose work has ended for good removes it.
     """
 
     def __init__(self, folder: Path, name: str) -> None:
@@ -293,7 +296,8 @@ class Endpoint:
 @asynccontextmanager
 async def serve_metrics(process: str, name: str, listen: str | None, report: Report) -> AsyncIterator[Endpoint]:
     """Serve until the block ends. ``name`` distinguishes processes of one kind. Raises BadInput for ``listen``."""
-    address, clock = parse_address(listen), SystemClock()
+    address = parse_address(listen)
+    clock = SystemClock()
     endpoint = Endpoint(process, clock)
     if address is None:
         yield endpoint
@@ -352,7 +356,8 @@ class _Listener:
 
     def _bind(self) -> socket.socket:
         target = self._target
-        previous, reserved = (target.previous_port(), target.reserved_ports()) if target else (None, set())
+        previous = target.previous_port() if target else None
+        reserved = target.reserved_ports() if target else set()
         return listen_on_first(self._address.host, self._address.ports(self._process, previous, reserved))
 
     @contextmanager

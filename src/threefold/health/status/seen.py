@@ -6,16 +6,14 @@ primary answers, its clock determines the age of the leader's report, and otherw
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
-from pathlib import Path
-from typing import Final, Literal
+from typing import Final
 
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.machine.machine_id import this_machine
+from threefold.kernel.machine.machine_id import process_state
 from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.primary.commit_wait import PrimaryState, problems
 from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
@@ -122,20 +120,6 @@ def _process_end(leader: LeaderStatus) -> str:
     state = "" if leader.state == "stopped" else process_state(leader.machine, leader.pid)
     texts = {"ended": "has ended", "suspended": f"is suspended (kill -CONT {leader.pid})"}
     return state and f"(process {leader.pid}) {texts[state]}"
-
-
-def process_state(machine: str, pid: int) -> Literal["ended", "suspended", ""]:
-    """Tell whether a process has ended or is suspended. Returns "" if it runs, or if its state is unknown."""
-    if machine != this_machine():
-        return ""
-    try:
-        os.kill(pid, 0)
-        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except ProcessLookupError:
-        return "ended"
-    except OSError:  # another user's process, or no /proc: only the beacon's age counts
-        return ""
-    return "suspended" if state in {"T", "t"} else "ended" if state in {"Z", "X"} else ""
 
 
 def _written_at(leader: LeaderStatus) -> datetime:

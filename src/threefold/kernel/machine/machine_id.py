@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import socket
 from contextlib import suppress
 from pathlib import Path
+from typing import Literal
 
 _BOOT = Path("/proc/sys/kernel/random/boot_id")
 _CONTAINER = Path("/run/systemd/container")  # systemd writes it when it boots in a container
@@ -54,3 +56,17 @@ def pid_namespace() -> int:
         return _PIDS.stat().st_ino
     except OSError:
         return 0
+
+
+def process_state(machine: str, pid: int) -> Literal["ended", "suspended", ""]:
+    """Tell whether a process has ended or is suspended. Returns "" if it runs, or if its state is unknown."""
+    if machine != this_machine():
+        return ""
+    try:
+        os.kill(pid, 0)
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
+    except ProcessLookupError:
+        return "ended"
+    except OSError:  # another user's process, or no /proc: only the beacon's age counts
+        return ""
+    return "suspended" if state in {"T", "t"} else "ended" if state in {"Z", "X"} else ""

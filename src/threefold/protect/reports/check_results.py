@@ -18,6 +18,12 @@ OVERDUE: Final = "check-overdue"
 ERASED: Final = "stores-erased"  # the id of the finding of erased_stores.py
 _MAX_PUBLISHED: Final = 10  # for each check: the beacon is written every two seconds
 
+# The usual intervals:
+LOCAL_S: Final = 10.0  # for a check that reads only small files of this machine
+MINUTE_S: Final = 60.0
+HOUR_S: Final = 3600.0
+DAY_S: Final = 24 * HOUR_S
+
 Results = Mapping[str, tuple[Finding, ...]]  # by the name of the check; an absent one is unknown
 
 
