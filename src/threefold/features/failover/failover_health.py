@@ -214,7 +214,8 @@ def switch_lines(sites: Sites) -> list[StatusLine]:
     newest = sites.switches.newest
     if newest is None or newest.concluded:
         return []
-    step, state = newest.last.kind, "is under way" if newest.under_way else "is not complete"
+    step = newest.last.kind
+    state = "is under way" if newest.under_way else "is not complete"
     text = f"{step.value}, {duration(max(sites.since_order_s or 0.0, 0.0))} after its order"
     text += "; not protected yet" if step is StepKind.SERVING else ""
     return [StatusLine(Tone.WARNING, text, f"Switch {newest.number} from {newest.source} to {newest.target} {state}:")]
@@ -222,7 +223,8 @@ def switch_lines(sites: Sites) -> list[StatusLine]:
 
 def files_lines(agent: SiteAgentStatus) -> list[StatusLine]:
     """The copies of the application's files. `copy_text` has the reason of a blocked one."""
-    lines, site = [], agent.site
+    lines = []
+    site = agent.site
     for copy in agent.position.get("files", ()):
         state = f"{duration(copy['age_s'])} old" if copy["state"] == "current" else copy["state"]
         lines.append(StatusLine(Tone.UNKNOWN, f"Files {copy['name']} at {site}: {state}, in {copy['path']}"))
@@ -236,7 +238,8 @@ def files_lines(agent: SiteAgentStatus) -> list[StatusLine]:
 def deficiency_lines(sites: Sites) -> list[StatusLine]:
     deficiency = sites.deficiency or {}
     lacks = [f"{lack['text']} ({duration(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
-    count, total = int(deficiency.get("count", 0)), float(deficiency.get("total_s", 0.0))
+    count = int(deficiency.get("count", 0))
+    total = float(deficiency.get("total_s", 0.0))
     history = f"; {plural(count, 'time')} so far, {duration(total)} in total" if count else ""
     if [lack["what"] for lack in deficiency.get("lacks", ())] == ["standby"]:  # the protection does not depend on it
         text = f"{lacks[0]}{history}. This delays a fail-over, and does not affect the protection of the data."
@@ -266,7 +269,8 @@ def rebuild_command(site: str) -> str:
 
 
 def _sites_facts(sites: Sites, assessment: Assessment) -> dict[str, Any]:
-    active, newest = sites.active, sites.switches.newest
+    active = sites.active
+    newest = sites.switches.newest
     return {
         "active_site": active.site if active else None,
         "state": _state(sites.switches, assessment).value if active else "unknown",

@@ -177,7 +177,8 @@ class MassChangeSender:
         self._pending: dict[str, list[str]] = {}
 
     async def send(self, alert: Alert, now: datetime) -> str:
-        message, names = mass_change_message(self._system, alert), self._pending.pop(alert.id, list(self._channels))
+        message = mass_change_message(self._system, alert)
+        names = self._pending.pop(alert.id, list(self._channels))
         results = await asyncio.gather(*(deliver(self._channels[name], message, now) for name in names))
         failed = {name: reason for name, reason in zip(names, results, strict=True) if reason}
         if failed:

@@ -115,7 +115,8 @@ class CheckRunner:
                 for state in self._states:
                     _note_delay(state, feed, now)
                     if not state.is_running and _is_due(state, feed, self.accepted(), led_since, now):
-                        state.is_running, state.began_at = True, now
+                        state.is_running = True
+                        state.began_at = now
                         running.create_task(self._run_once(state, feed))
                 feed.checks = self.results()
                 await self._clock.sleep(_TURN_S)
@@ -123,7 +124,8 @@ class CheckRunner:
     async def _run_once(self, state: _State, feed: LeaderFeed) -> None:
         found = await attempt(state.check)
         if isinstance(found, str):
-            state.unknown, state.trouble = state.check.kinds, found
+            state.unknown = state.check.kinds
+            state.trouble = found
         else:
             unknown = [each for each in found if each.severity is Severity.UNKNOWN]
             state.unknown = [each.id for each in unknown]
@@ -146,7 +148,8 @@ def _note_delay(state: _State, feed: LeaderFeed, now: float) -> None:
     status = feed.status
     has_outage = status is None or status.state != "streaming" or any(each.state == "silent" for each in status.stores)
     if not state.trouble:
-        state.unanswered_since, state.is_overdue = inf, False
+        state.unanswered_since = inf
+        state.is_overdue = False
     elif has_outage:
         state.unanswered_since = inf
     else:

@@ -216,7 +216,8 @@ def _lay_out(rows: dict[str, list[Panel]]) -> list[Panel]:
         heading: Panel = {"type": "row", "title": title, "collapsed": False, "gridPos": {"w": _WIDTH, "h": 1}}
         for panel in (heading, *panels):
             if x + panel["gridPos"]["w"] > _WIDTH:
-                x, y = 0, y + placed[-1]["gridPos"]["h"]
+                x = 0
+                y = y + placed[-1]["gridPos"]["h"]
             placed.append(panel | {"id": len(placed) + 1, "gridPos": panel["gridPos"] | {"x": x, "y": y}})
             x += panel["gridPos"]["w"]
     return placed

@@ -45,7 +45,8 @@ class FaultTimer:
         self._noticed = {key_of(each): self._noticed.get(key_of(each), now) for each in findings if each.is_fault}
         self._starts = {key: self._starts.get(key, now) for key in self._noticed}
         for reason in reasons:
-            key, start = key_of(reason), now - (reason.since_s or 0.0)
+            key = key_of(reason)
+            start = now - (reason.since_s or 0.0)
             if start >= self._noticed.get(key, inf) - _MAX_LAG_S:
                 self._starts[key] = min(self._starts[key], start)
         if OUTAGE in self._starts:

@@ -81,12 +81,14 @@ def condition_of(
     ``snapshots`` is their number, or None if it is unknown. For ``upgrade``, see `assess`. ``failure`` replaces a
     reason and never changes the state, because another DRaaS server may lead.
     """
-    around, status = around or Surroundings(), feed.current(now)
+    around = around or Surroundings()
+    status = feed.current(now)
     if feed.not_production is not None:  # the leader's status is that of another server
         return SystemCondition(judge(Core(Commits(None), only=feed.not_production), Surroundings(around.setup)))
     if (only := _without_leader(feed, now, failure)) is not None or status is None:
         last = commits_of(feed.status) if feed.status else Commits(None)
         return SystemCondition(judge(Core(replace(last, guard=None), only=only), replace(around, files=())))
+
     wrote_s = {name: age - status.paused_s for name, age in status.accepted_s.items()}
     stores = tuple(
         StoreSeen(line.name, line.state, line.state != "silent", wrote_s.get(line.name), line.reason)
@@ -94,7 +96,14 @@ def condition_of(
         if line.state not in _NOT_MEMBERS
     )
     leader = LeaderSeen(status.state, status.reason, feed.age_s(now), line=status.line, barred=status.barred)
-    core = Core(commits_of(status), leader, stores, snapshots, status.snapshot_pending, upgrade)
+    core = Core(
+        commits=commits_of(status),
+        leader=leader,
+        stores=stores,
+        snapshots=snapshots,
+        snapshot_pending=status.snapshot_pending,
+        upgrade=upgrade,
+    )
     set_back = tuple(store.name for store in stores if store.name in status.set_back and store.takes_writes)
     return SystemCondition(judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back)
 

@@ -139,7 +139,8 @@ class SystemMonitor:
 
     def work_failed(self, failure: WorkFailure) -> None:
         """Report this as the cause, also during the next attempt, until that leads or has lasted."""
-        self._failure, self._retried_at = failure, inf
+        self._failure = failure
+        self._retried_at = inf
 
     def forget_observations(self) -> None:
         """Discard what was read from the stores, before a change to other stores that may hold another log."""

@@ -95,7 +95,9 @@ def stores_seen(
     reported = {line.name: line for line in leader.stores} if leader else {}
     result = []
     for name in voters:
-        answer, line, write_ages = answers[name], reported.get(name), []
+        answer = answers[name]
+        line = reported.get(name)
+        write_ages = []
         skipped_s = leader.skipped_s.get(name, 0.0) if leader else 0.0
         if leader is not None and age is not None:
             if name in leader.accepted_s:
@@ -103,9 +105,19 @@ def stores_seen(
             if name in beacons:
                 write_ages.append((_written_at(leader) - _written_at(beacons[name])).total_seconds() + age)
         silent = isinstance(answer, Unknown) and not _is_only_late(answer, leader, write_ages)
-        reason = answer.reason if isinstance(answer, Unknown) else line.reason if line else ""
-        state = line.state if line else "not voting"
-        result.append(StoreSeen(name, state, not silent, min(write_ages, default=None), reason, skipped_s))
+        reason = line.reason if line else ""
+        if isinstance(answer, Unknown):
+            reason = answer.reason
+        result.append(
+            StoreSeen(
+                name=name,
+                state=line.state if line else "not voting",
+                answers=not silent,
+                wrote_s=min(write_ages, default=None),
+                reason=reason,
+                skipped_s=skipped_s,
+            )
+        )
     return tuple(result)
 
 

@@ -136,9 +136,12 @@ def _reboot(settings: Settings, config: Path, host: SetupHost) -> SetupItem:
         done = settings.system.max_wait is None or "guard" in host.enabled
         text = "systemd starts Threefold at boot." if done else "No service enforces max_wait after a reboot."
     elif host.is_container:
-        done, command, text = None, "", "Threefold runs in a container. Check that it has a restart policy."
+        done = None
+        command = ""
+        text = "Threefold runs in a container. Check that it has a restart policy."
     elif host.leader_elsewhere:
-        done, text = None, f"Threefold runs on {host.leader_elsewhere}. Check there that it is a service."
+        done = None
+        text = f"Threefold runs on {host.leader_elsewhere}. Check there that it is a service."
         command = "threefold service list"
     else:
         text = "Nothing starts Threefold after a reboot or a closed terminal."
@@ -150,7 +153,8 @@ def _reboot(settings: Settings, config: Path, host: SetupHost) -> SetupItem:
 
 
 def _alerts(receivers: Sequence[str], option: str) -> SetupItem:
-    text, command = f"Alerts go to: {', '.join(receivers)}.", ""
+    text = f"Alerts go to: {', '.join(receivers)}."
+    command = ""
     if not receivers:
         text = "No alert is sent when something fails."
         command = f"threefold alerts set {option}"
@@ -173,13 +177,17 @@ def _watch(host: SetupHost, receivers: Sequence[str], option: str) -> SetupItem:
     elif host.has_site:
         text = "The connected site reports when this desk does not answer."
     elif host.has_outside_heartbeat is None and not watchers:
-        done, text = None, f"The heartbeat's URL cannot be read, so the loss of {machine} may tell nobody."
+        done = None
+        text = f"The heartbeat's URL cannot be read, so the loss of {machine} may tell nobody."
     elif watchers is None:
-        done, text = None, f"The loss of {machine} may tell nobody. {advice}"
+        done = None
+        text = f"The loss of {machine} may tell nobody. {advice}"
     elif not watchers:
-        done, text = False, f"The loss of {machine} would tell nobody. {advice}"
+        done = False
+        text = f"The loss of {machine} would tell nobody. {advice}"
     elif host.is_container:  # each container has its own host name
-        done, text = None, f"Check that {watchers[0]}, which watches {machine}, is on another one."
+        done = None
+        text = f"Check that {watchers[0]}, which watches {machine}, is on another one."
     else:
         text = f"Threefold watches from {together(list(watchers))}."
     command = "" if done else f"threefold alerts set {option}"
@@ -191,7 +199,8 @@ def _stores(settings: Settings, silent: Sequence[str], option: str) -> SetupItem
     """Stores are independent if no place has two of them, because any two must survive the loss of the third."""
     replaced = {store.replaces for store in settings.store}
     names, risk = _lost_together(settings)
-    text, command = "The stores have different addresses, providers or regions.", ""
+    text = "The stores have different addresses, providers or regions."
+    command = ""
     silent = [name for name in silent if name not in replaced]
     if len(silent) == 1:  # replacing another store now would leave one copy
         text = (
@@ -235,7 +244,8 @@ def _place(store: Store) -> str:
 
 
 def _attack(survival: Survival, option: str) -> SetupItem:
-    text, command = survival.text, ""
+    text = survival.text
+    command = ""
     if not survival.survives:
         text += f" Let two stores keep deleted copies ({ATTACK_PAGE}), and test them."
         command = f"threefold check {option}"

@@ -10,7 +10,7 @@ from threefold.health.facts.fact_table import SENTINEL_HOSTS, SITE_AGENTS, SWITC
 from threefold.health.status.status_memory import StatusMemory
 from threefold.health.status.system_status import Sites
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.components import Components
+from threefold.protect.components import Components, site_dsn
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.sites.switch_steps import Active, Switches
@@ -85,5 +85,6 @@ def active_dsn(settings: Settings, sites: Sites, leader: LeaderStatus | None) ->
     own = dsn_outside_switch(settings, last_switch.number, last_switch.target) if last_switch else None
     if dsn := own or sites.switches.active("").dsn:
         return dsn
-    site = last_switch.target if last_switch else leader.site if leader and sites.active is None else ""
-    return next((each.dsn for each in settings.sites() if each.name == site), None) if site else None
+    if last_switch:
+        return site_dsn(settings, last_switch.target)
+    return site_dsn(settings, leader.site) if leader and sites.active is None else None

@@ -80,7 +80,11 @@ def without_measured(
     findings: Iterable[Finding], seen: ApplicationsSeen, *, knows_sets: bool, sees_folders: bool
 ) -> list[Finding]:
     """Remove the leader's findings about gaps for which this process has just looked itself."""
-    unknown = [*seen.unknown, *(() if knows_sets else OF_SETS), *(() if sees_folders else OF_APPLICATIONS)]
+    unknown = list(seen.unknown)
+    if not knows_sets:
+        unknown += OF_SETS
+    if not sees_folders:
+        unknown += OF_APPLICATIONS
     own = {each.reason.id for each in seen.gaps}
     return [each for each in findings if each.kind != LEFT_OUT or (is_within(each.id, unknown) and each.id not in own)]
 

@@ -60,7 +60,8 @@ def headline(status: ProtectionStatus) -> Headline:
         if status.applications:
             return Headline("only the database is protected", Tone.WARNING, protected_text(status))
         return Headline(Protection.PROTECTED.value, Tone.GOOD, protected_text(status))
-    first, state = assessment.reasons[0], assessment.protection
+    first = assessment.reasons[0]
+    state = assessment.protection
     return Headline(
         state=state.value,
         tone=TONES[state],
@@ -80,7 +81,7 @@ def assurance(status: ProtectionStatus) -> str:
 
 def state_text(assessment: Assessment) -> str:
     """The state in a list of systems."""
-    return f"{assessment.protection}{' (nobody can save)' * assessment.nobody_can_save}"
+    return f"{assessment.protection} (nobody can save)" if assessment.nobody_can_save else str(assessment.protection)
 
 
 def protected_text(status: ProtectionStatus) -> str:
@@ -161,8 +162,10 @@ def rpo_text(status: ProtectionStatus) -> str:
 def database_rpo_text(status: ProtectionStatus) -> str:
     if (leader := status.leader) is None:
         return UNKNOWN_RPO
-    assessment, source = status.database or status.assessment, status.source
-    is_degraded, is_async = assessment.protection is Protection.DEGRADED, leader.durability == "async"
+    assessment = status.database or status.assessment
+    source = status.source
+    is_degraded = assessment.protection is Protection.DEGRADED
+    is_async = leader.durability == "async"
     if is_degraded and source is not None and source.rpo_s is not None and not source.is_synchronous:
         return f"{duration(source.rpo_s + (leader.rpo_seconds if is_async else 0.0))}: the lag behind the source"
     if assessment.protected:
@@ -231,7 +234,8 @@ def pin_lines(points: RecoveryPoints | ThreefoldError) -> list[StatusLine]:
 
 def loss_sentence(whole: SystemStatus, doubts: Sequence[str] = ()) -> str:
     """Name the loss, or say that it is unknown. ``doubts`` are the stores' own reasons why commits may be missing."""
-    status, points = whole.protection, whole.points
+    status = whole.protection
+    points = whole.points
     reasons = status.assessment.reasons
     if any(each.id == ERASED for each in reasons):
         return "A recovery from the stores as they are now would fail."
