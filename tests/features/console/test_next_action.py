@@ -34,7 +34,7 @@ from threefold.features.console.next_action import (
 from threefold.features.drill.drill_health import DrillStatus
 from threefold.features.drill.reports.drill_schedule import DrillHistory
 from threefold.health.rules.protection import LeaderSeen
-from threefold.health.status.several_systems import unknown_status
+from threefold.health.status.collector import unknown_status
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import BadInput
 from threefold.protect.sites.switch_steps import Switches

@@ -22,8 +22,7 @@ from threefold.health.checks import receivers as receiver_checks
 from threefold.health.facts.fact_table import sentinel_hosts
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import degraded
-from threefold.health.status.outside_watch import has_outside_heartbeat
-from threefold.health.status.setup_list import SetupHost, as_running, decide
+from threefold.health.status.setup_list import SetupHost, as_running, decide, has_outside_heartbeat
 from threefold.health.status.status_lines import SetupItem
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring

@@ -15,7 +15,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.health.alerts.alerts_wiring import channels_of, send_trial
-from threefold.health.status.outside_watch import has_outside_heartbeat
+from threefold.health.status.setup_list import has_outside_heartbeat
 from threefold.host.init.settings_change import set_receivers
 from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel.errors import BadInput

@@ -20,9 +20,8 @@ from threefold.cli.status.released import with_release_as_cause
 from threefold.features.registered import FEATURES
 from threefold.health.checks.site_stores import site_finding
 from threefold.health.checks.survival import worth_saying
-from threefold.health.status.collector import read_protection, read_status
+from threefold.health.status.collector import read_protection, read_status, read_systems
 from threefold.health.status.json_form import status_json, systems_json
-from threefold.health.status.several_systems import read_systems
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files

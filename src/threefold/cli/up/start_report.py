@@ -21,7 +21,7 @@ from threefold.cli.up.console import ConsoleAccess
 from threefold.features.registered import FEATURES
 from threefold.health.checks.survival import NO_LOCK
 from threefold.health.status.json_form import status_json
-from threefold.health.status.outside_watch import has_connected_site
+from threefold.health.status.setup_list import has_connected_site
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.host.init.existing_primary import ExistingPrimary

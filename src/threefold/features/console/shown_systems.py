@@ -15,8 +15,7 @@ from threefold.features.registered import FEATURES
 from threefold.features.undo.undo_health import WATCHER, Watcher
 from threefold.health.facts.fact_table import Snapshots, read_snapshots
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.status.collector import read_again
-from threefold.health.status.several_systems import unknown_status
+from threefold.health.status.collector import read_again, unknown_status
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.host.serving.open_system import OpenSystem, SharedBySystems
 from threefold.kernel.clock import Clock

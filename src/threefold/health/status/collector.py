@@ -1,4 +1,4 @@
-"""Collects the status of a system from the stores and the primary, concurrently and in time."""
+"""Collects the status of a system, or of several, from the stores and the primary, concurrently and in time."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from datetime import datetime
 from operator import methodcaller
+from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from threefold.health.checks.check_list import checks_of
@@ -31,7 +32,7 @@ from threefold.health.monitor.writable_servers import ask_hosts
 from threefold.health.rules.files_condition import BeaconSeen, SetCondition, assess_files
 from threefold.health.rules.judged_sets import wanted_sets, with_holds, with_restores
 from threefold.health.rules.judgement import Core
-from threefold.health.rules.protection import Commits, LeaderSeen
+from threefold.health.rules.protection import GRAVEST, Assessment, Commits, LeaderSeen, Protection
 from threefold.health.status.conclusion import UNJUDGED, concluded, is_elsewhere
 from threefold.health.status.recovery_outlook import outlook_by_log
 from threefold.health.status.seen import commits_seen, leader_seen, stores_seen
@@ -53,13 +54,15 @@ from threefold.health.status.status_checks import (
 )
 from threefold.health.status.status_memory import GRACE_S, StatusMemory, prompt_answers
 from threefold.health.status.system_status import CopySeen, ProtectionStatus, Sites, StandingSeen, SystemStatus
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.run_queue import run_queue_wait_s
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.process.start_mark import is_starting
 from threefold.postgres.host_choice import HostState
 from threefold.postgres.hosts import has_several
-from threefold.protect.components import Components, primary_of
+from threefold.protect.components import Components, open_unchecked, primary_of
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -74,10 +77,12 @@ from threefold.recover.before.recovery_points import RecoveryPoints, read_recove
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 from threefold.recover.estimate.estimate import DEFAULT_RATES
 from threefold.settings.opened_stores import named_stores
+from threefold.settings.sections.system_files import load_system
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.stores.clients import shared_clients
 from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.store import Unknown, Unmarked
 
@@ -94,6 +99,8 @@ _UNKNOWN_SITES: Final = Sites(trouble="too few stores answer")
 
 T = TypeVar("T")
 U = TypeVar("U")
+
+_AT_ONCE: Final = 20  # systems; more would use up each other's time limits
 
 
 async def read_status(
@@ -577,3 +584,31 @@ def _has_no_epoch(leader: LeaderSeen | None) -> bool:
 def _silent_stores(voters: tuple[str, ...], answers: Mapping[str, object]) -> list[str]:
     silent = {name: answer for name, answer in answers.items() if name in voters and isinstance(answer, Unknown)}
     return [f"{name}: {answer.reason or 'no answer'}" for name, answer in silent.items()]
+
+
+async def read_systems(
+    files: Mapping[str, Path], opener: Opener | None, features: HealthFeatures
+) -> list[ProtectionStatus]:
+    """The protection of each system, the worst first. After any error, that of the system is unknown."""
+    places = asyncio.Semaphore(_AT_ONCE)
+
+    async def read(name: str, file: Path) -> ProtectionStatus:
+        try:
+            async with places, open_unchecked(load_system(name, file), opener) as parts:
+                return await read_protection(parts, features)
+        except ThreefoldError as error:
+            return unknown_status(name, error)
+        except Exception as error:  # noqa: BLE001 - one system must not hide the others
+            return unknown_status(name, ThreefoldError(f"{type(error).__name__}: {error}"))
+
+    with shared_clients():
+        systems = await asyncio.gather(*(read(name, file) for name, file in files.items()))
+    return sorted(systems, key=lambda each: GRAVEST.index(each.assessment.protection))
+
+
+def unknown_status(name: str, error: ThreefoldError) -> ProtectionStatus:
+    """The status of a system that cannot be measured."""
+    unknown = Assessment(Protection.UNKNOWN, False, (error.as_finding("status", Severity.UNKNOWN),))
+    return ProtectionStatus(
+        system=name, site="", at=SystemClock().now(), assessment=unknown, sites=Sites(trouble=error.message)
+    )

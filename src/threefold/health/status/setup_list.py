@@ -1,29 +1,39 @@
 """Lists what a system needs before it can be left alone, for the end of `threefold up` and the console's overview.
 
-`setup_list` collects the facts from the settings, the status and this machine's units. `decide` is pure.
+`setup_list` collects the facts from the settings, the status and this machine's units. `decide` is pure. One of these
+facts is what would report the loss of this machine: a heartbeat's monitor, a sentinel or a desk, on another one.
 """
 
 from __future__ import annotations
 
+import ipaddress
+import os
 import shlex
 import socket
 from collections.abc import Sequence
+from concurrent.futures import Future, wait
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
-from threefold.health.alerts.alerts_wiring import receivers_of
+import psutil
+
+from threefold.health.alerts.alerts_wiring import heartbeat_url, receivers_of
 from threefold.health.checks.site_stores import site_finding, stores_at_site
 from threefold.health.checks.survival import worth_saying
 from threefold.health.health_feature import HealthFeatures
-from threefold.health.status.outside_watch import has_connected_site, has_outside_desk, has_outside_heartbeat
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel import local_files
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import in_image, systemd_runs
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.words import sentence, together
+from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.survival import Survival
 from threefold.protect.sites.agent_beacon import SILENCE_S
@@ -34,6 +44,9 @@ from threefold.storage.stores.address import is_loopback
 from threefold.storage.stores.keeping import ATTACK_PAGE
 
 _THIS_MACHINE: Final = "this machine"
+
+_LOOKUP_S: Final = 0.5
+_HOST_OF_CONTAINER: Final = {"host.docker.internal", "host.containers.internal"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -257,3 +270,48 @@ def _attack(survival: Survival, option: str) -> SetupItem:
         command=command,
         page=ATTACK_PAGE,
     )
+
+
+def has_outside_heartbeat(settings: Settings) -> bool | None:
+    """Decide whether a heartbeat is set that is not known to name this machine. None: its URL cannot be read here."""
+    try:
+        url = heartbeat_url(settings)
+    except ThreefoldError:
+        return None
+    return url is not None and not _is_this_machine((urlsplit(url).hostname or "").rstrip("."))
+
+
+def has_outside_desk(settings: Settings) -> bool:
+    """Decide whether an emergency desk is connected that is not known to be on this machine."""
+    url = settings.desk.url
+    return url is not None and not _is_this_machine(urlsplit(url).hostname or "")
+
+
+def has_connected_site(settings: Settings) -> bool:
+    """Decide whether this is an emergency desk to which a site has connected."""
+    return settings.desk.here and os.path.lexists(settings.folder / local_files.DESK_STATE)
+
+
+def _is_this_machine(host: str) -> bool:
+    if host in {socket.gethostname().lower(), *_HOST_OF_CONTAINER} or f".{host}".endswith(".localhost"):
+        return True
+    own = set()
+    with suppress(OSError):  # a unit of systemd may forbid the netlink socket
+        own = {each.address for interface in psutil.net_if_addrs().values() for each in interface}
+    return any(each.is_loopback or each.is_unspecified or str(each) in own for each in _addresses(host))
+
+
+def _addresses(host: str) -> list[ipaddress.IPv4Address | ipaddress.IPv6Address]:
+    """Return the addresses of a host, or none while they are unknown."""
+    with suppress(ValueError):
+        return [ipaddress.ip_address(host)]
+    lookup = _lookup(host)
+    return list(map(ipaddress.ip_address, lookup.result())) if lookup.done() and not lookup.exception() else []
+
+
+@cache
+def _lookup(host: str) -> Future[list[str]]:
+    """Resolve a name once. A slow name server delays only the first caller, and briefly."""
+    lookup = in_own_thread(lambda: [str(each[4][0]) for each in socket.getaddrinfo(host, None)])
+    wait([lookup], _LOOKUP_S)
+    return lookup

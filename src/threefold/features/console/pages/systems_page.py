@@ -30,12 +30,12 @@ class SystemRow:
     rank: tuple[bool, int, bool] = (True, len(GRAVEST) - 1, True)
     headline: status_words.Headline | None = None
     claims: bool = False
-    rpo: facts.Fact = facts.UNKNOWN
-    snapshot: facts.Fact = facts.UNKNOWN
-    drill: facts.Fact = facts.UNKNOWN
+    rpo: facts.OverviewFact = facts.UNKNOWN
+    snapshot: facts.OverviewFact = facts.UNKNOWN
+    drill: facts.OverviewFact = facts.UNKNOWN
 
 
-def row_of(status: ProtectionStatus, snapshot: facts.Fact) -> SystemRow:
+def row_of(status: ProtectionStatus, snapshot: facts.OverviewFact) -> SystemRow:
     headline, assessment = status_words.headline(with_cause_first(status)), status.assessment
     rank = not headline.alarm, GRAVEST.index(assessment.protection), not status.applications
     shown = facts.rpo(status), snapshot, facts.last_drill(status)
