@@ -18,7 +18,7 @@ from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.recovered_files import FilesOutcome, continuing_command
-from threefold.cli.recover.remaining_files import RepeatedRecovery, check_continuation, reuse_hint
+from threefold.host.recovering.repeated_recovery import RepeatedRecovery, check_continuation, reuse_hint
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.eject.export_instructions import _files_section

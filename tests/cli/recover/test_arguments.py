@@ -13,9 +13,9 @@ import pytest
 
 from tests.support.waiting import forever
 from threefold.cli.recover import run as command
-from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.options import KeyOptions
+from threefold.host.recovering.patroni_bootstrap import private_server
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries
 from threefold.settings.deployment import Deployment

@@ -13,14 +13,13 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.recover.boot import Boot, present_boot, start_of_copy
-from threefold.cli.recover.client_access import why_closed
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import managed_steps, protection_steps
 from threefold.cli.recover.recovered_files import FilesOutcome, Report
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.terminal import Terminal
 from threefold.host.init.from_stores.successor import has_source, is_recovered
+from threefold.host.recovering.start_at_boot import Boot, present_boot, start_of_copy
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.postgres.server.postmaster import postmaster_of
@@ -29,6 +28,7 @@ from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.clusters import debian_clusters
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.request import RecoveryResult
+from threefold.recover.server_settings.client_access import why_closed
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
 
 _NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")

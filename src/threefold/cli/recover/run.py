@@ -9,15 +9,12 @@ from functools import partial
 from pathlib import Path
 
 from threefold.cli.recover.arguments import Arguments, parse_arguments
-from threefold.cli.recover.boot import check_place, start_at_boot
-from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.brief import brief
 from threefold.cli.recover.final_report import UNCONFIRMED_UPLOADS, recovery_report
 from threefold.cli.recover.history_prompt import recover_chosen
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import reading_superuser
 from threefold.cli.recover.recovered_files import EarlyStart, FilesOutcome, files_recovery, hold_sets
-from threefold.cli.recover.remaining_files import continue_files
 from threefold.host.init.from_stores.successor import (
     has_source,
     mark_recovered,
@@ -25,6 +22,9 @@ from threefold.host.init.from_stores.successor import (
     replace_settings,
     replace_switch,
 )
+from threefold.host.recovering.patroni_bootstrap import private_server
+from threefold.host.recovering.repeated_recovery import continue_files
+from threefold.host.recovering.start_at_boot import check_place, start_at_boot
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks

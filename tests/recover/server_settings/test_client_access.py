@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.cli.recover.client_access import may_admit
+from threefold.recover.server_settings.client_access import may_admit
 
 LOOPBACK = {"listen_addresses": "127.0.0.1", "unix_socket_directories": ""}
 SOCKET, TLS, OPEN = {"unix_socket_directories": "/run/postgresql"}, {"ssl": "on"}, {"listen_addresses": "*"}
