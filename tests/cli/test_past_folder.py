@@ -9,8 +9,8 @@ import pytest
 from tests.support.command_line import last_line, threefold
 from threefold.cli.main import _GROUPS, _VERBS, commands_of
 from threefold.cli.recover.protection_steps import protection_steps
-from threefold.cli.recover.recovered_files import FilesOutcome
 from threefold.cli.shared.past_folder import _NEED_THE_PRESENT, needs_the_present
+from threefold.host.recovering.files_step import FilesOutcome
 from threefold.settings.sections.sections import load
 
 SFTP = 'host_key = "SHA256:uNiVztksCsDhcc0u9e8Bu+QXVUpKZ/DTMczCvj3tD2s"\nprivate_key = "file:key"'

@@ -16,8 +16,10 @@ import pytest
 
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
+from threefold.cli.recover.arguments import continuing_command
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.recover.recovered_files import FilesOutcome, continuing_command
+from threefold.cli.recover.recovered_files import files_lines, files_steps
+from threefold.host.recovering.files_step import FilesOutcome
 from threefold.host.recovering.repeated_recovery import RepeatedRecovery, check_continuation, reuse_hint
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import NoProgress
@@ -220,7 +222,7 @@ def _steps(sets: dict[str, RecoveredSet], folder: Path, master: str = "env:KEY")
     )  # fmt: skip
     outcome = FilesOutcome(list(sets.values()))
     outcome.raise_failure()
-    return "\n".join([*outcome.lines(), *outcome.next_steps(settings)])
+    return "\n".join([*files_lines(outcome), *files_steps(outcome, settings)])
 
 
 @pytest.mark.parametrize("with_settings", [False, True])
@@ -333,7 +335,8 @@ async def test_a_log_that_is_behind_has_not_gone_on(part: int, timeline: int, ex
 
 async def test_an_unreadable_log_is_no_reason_to_replace_the_database(written: WrittenSet, tmp_path: Path) -> None:
     parts: Any = SimpleNamespace(stores=written.memory, keyring=written.stores.keyring, clock=written.stores.clock)
-    found = await check_continuation(RecoverOptions(), parts, tmp_path / "data")
+    order: Any = SimpleNamespace(folder=tmp_path / "data", database=SimpleNamespace(only=None), is_latest=True)
+    found = await check_continuation(order, parts, pytest.fail)
     assert found.problem
     assert "keep this database" in str(found.problem.hint)
     assert not found.advice_to_replace()

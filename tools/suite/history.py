@@ -39,7 +39,7 @@ _FURTHER = {
     "tests/system/differential": ("src/threefold/recover/", "src/threefold/features/standby/"),
     "tests/system/life": (
         "src/threefold/protect/production/",
-        "src/threefold/cli/recover/",
+        "src/threefold/host/recovering/",
         "src/threefold/cli/up/",
         "src/threefold/host/up/",
     ),

@@ -15,6 +15,7 @@ from tests.support.waiting import forever
 from threefold.cli.recover import run as command
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.options import KeyOptions
+from threefold.host.recovering import recovery_steps
 from threefold.host.recovering.patroni_bootstrap import private_server
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.postgres.binaries import find_binaries
@@ -37,10 +38,10 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     settings = SimpleNamespace(files=(), source=None, system=SimpleNamespace(as_of=None))
     monkeypatch.setattr(KeyOptions, "settings", settings)
     monkeypatch.setattr(KeyOptions, "open", parts)
-    monkeypatch.setattr(command, "recover_now", recover)
-    monkeypatch.setattr(command, "system_id", lambda _parts: "test")
+    monkeypatch.setattr(recovery_steps, "recover_now", recover)
+    monkeypatch.setattr(recovery_steps, "system_id", lambda _parts: "test")
     monkeypatch.setattr(
-        "threefold.cli.recover.protection_steps.deployment_of", lambda _settings: Deployment("test", Path())
+        "threefold.host.recovering.recovery_steps.deployment_of", lambda _settings: Deployment("test", Path())
     )
     return passed
 
@@ -70,7 +71,7 @@ async def test_a_folder_takes_one_recovery_at_a_time(
         await command.recover(options)
 
     with monkeypatch.context() as patch:
-        patch.setattr(command, "recover_now", start_another)
+        patch.setattr(recovery_steps, "recover_now", start_another)
         with pytest.raises(Refused, match="another recovery"):
             await command.recover(options)
     with pytest.raises(NotFound):

@@ -8,11 +8,22 @@ from typing import Any
 
 import pytest
 
-from threefold.cli.recover.recovered_files import EarlyStart, FilesOutcome, sets_that_may_follow
+from threefold.cli.recover import run
 from threefold.cli.shared.output import Output
+from threefold.host.recovering.files_step import FilesOutcome, sets_that_may_follow
 from threefold.kernel.errors import Damaged
-from threefold.kernel.output.progress import NoProgress
 from threefold.recover.files.files_request import RecoveredSet
+
+
+def _terminal(monkeypatch: pytest.MonkeyPatch, facts: dict[str, Any], *, as_json: bool) -> run.RecoveryTerminal:
+    """A terminal whose report has only these fields."""
+    monkeypatch.setattr(run, "recovery_report", lambda *_, **__: (facts, []))
+    order: Any = SimpleNamespace(settings=SimpleNamespace(files=()), is_latest=False)
+    return run.RecoveryTerminal(order, Output(as_json=as_json))
+
+
+def _outcome(files: FilesOutcome) -> Any:
+    return SimpleNamespace(files=files)
 
 
 @pytest.mark.parametrize(
@@ -26,25 +37,28 @@ from threefold.recover.files.files_request import RecoveredSet
     ],
 )
 def test_the_application_starts_only_with_its_database_and_its_keys(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], key: dict[str, Any], facts: dict[str, Any], said: str
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    key: dict[str, Any],
+    facts: dict[str, Any],
+    said: str,
 ) -> None:
-    given: Any = SimpleNamespace(output=Output(as_json=True), settings=SimpleNamespace(files=()))
     docs = RecoveredSet("docs", "/docs", Path("/docs"), follows=True)
     files = FilesOutcome([docs, RecoveredSet("key", "/key", **{"into": Path("/key"), **key})])
-    EarlyStart(given, "test", NoProgress()).announce(lambda _: ({"into": tmp_path, **facts}, []), files)
+    _terminal(monkeypatch, {"into": tmp_path, **facts}, as_json=True).announce(_outcome(files))
     (line,) = capsys.readouterr().out.splitlines()
     assert said in line
 
 
 @pytest.mark.parametrize("follows", [True, False])
 def test_only_files_that_followed_are_said_to_be_read_again(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], follows: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], follows: bool
 ) -> None:
-    given: Any = SimpleNamespace(output=Output(as_json=False), settings=SimpleNamespace(files=()))
-    early, report = EarlyStart(given, "test", NoProgress()), lambda _: ({"into": tmp_path}, [])
+    terminal = _terminal(monkeypatch, {"into": tmp_path}, as_json=False)
     docs = RecoveredSet("docs", "/docs", Path("/docs"), follows=follows)
-    early.announce(report, FilesOutcome([docs]))
-    early.print_result(report, FilesOutcome([RecoveredSet("docs", "/docs", Path("/docs"))]))
+    terminal.announce(_outcome(FilesOutcome([docs])))
+    terminal.report(_outcome(FilesOutcome([RecoveredSet("docs", "/docs", Path("/docs"))])))
     assert ("The files agent" in capsys.readouterr().out) is follows
 
 

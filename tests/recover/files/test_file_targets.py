@@ -16,7 +16,8 @@ import pytest
 
 from tests.support.storage.files import memory_set, store_folder, write_files
 from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
-from threefold.cli.recover.recovered_files import FilesOutcome, _with_settings
+from threefold.cli.recover.recovered_files import files_lines
+from threefold.host.recovering.files_step import FilesOutcome, _with_settings
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.progress import NoProgress
 from threefold.protect.files.restoring import restore_room, sweep
@@ -223,7 +224,7 @@ async def test_a_file_that_does_not_fit_holds_back_no_other_and_the_same_command
         monkeypatch.setattr(restore_room, "free_bytes", lambda _: None)
     found = await _recover(written.stores, tmp_path)
     assert found_in(live) == {b"": FOLDER, **others}
-    lines = "\n".join(FilesOutcome([found]).lines())
+    lines = "\n".join(files_lines(FilesOutcome([found])))
     assert ("a large one: " in lines, "nnn: cannot write it: File name too long" in lines) == (True, True)
     with pytest.raises(ThreefoldError, match="not all files of docs") as raised:
         FilesOutcome([found]).raise_failure()

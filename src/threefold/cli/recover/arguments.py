@@ -2,34 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import shlex
+import sys
 from pathlib import Path
 from typing import Final
 
-from threefold.cli.recover.history_prompt import check_history
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.recover.recovered_files import check_later, continuing_command
+from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.files.files_request import FilesRequest, Reuse
-from threefold.recover.plan.targets import Target, parse_target
+from threefold.recover.plan.targets import parse_target
+from threefold.recover.request import RecoveryRequest
 from threefold.settings.sections.sections import Settings
 
 _DEFAULT_PORT: Final = 5432
 
 
-@dataclass(frozen=True, slots=True)
-class Arguments:
-    """The values that follow from the options and the settings."""
-
-    target: Target
-    folder: Path  # of the database
-    tablespaces: dict[int, Path]  # the folders that the user has named, by OID
-    overrides: dict[str, str]  # PostgreSQL's settings from --set
-    with_files: bool  # the application's files are recovered too
-    files: FilesRequest
-
-
-def parse_arguments(given: RecoverOptions) -> Arguments:
+def order_of(given: RecoverOptions) -> RecoveryOrder:
     """Parse the options, and check that they fit together. Raises BadInput."""
     target = parse_target(given.to)
     settings = given.settings
@@ -42,10 +32,45 @@ def parse_arguments(given: RecoverOptions) -> Arguments:
     tablespaces = dict(_parse_tablespace(each) for each in given.tablespace or [])
     overrides = dict(_parse_setting(each) for each in given.setting or [])
     _check_exclusive_options(given)
-    check_history(given)
+    if given.history and given.snapshot:
+        raise BadInput("cannot use --history with --snapshot", hint="remove one: a snapshot is of one history")
     files = _files_request(given, settings, folder)
     files.check()
-    return Arguments(target, folder, tablespaces, overrides, _wants_files(given), files)
+
+    as_of = settings.system.as_of
+    database = RecoveryRequest(
+        target=target,
+        into=folder,
+        only=given.from_store,
+        snapshot=given.snapshot,
+        tablespaces=tablespaces,
+        wal_dir=given.wal_dir,
+        reuse=given.reuse,
+        accept_loss=given.accept_loss,
+        production=given.production,
+        isolated=given.isolated or bool(given.only),
+        databases=given.only or (),
+        stores_as_of=iso_milliseconds(as_of) if as_of else "",
+        files=_wants_files(given),
+        open_anyway=given.open_anyway,
+        for_other_machine=given.for_other_machine,
+    )
+    return RecoveryOrder(
+        settings=settings,
+        config=given.config,
+        command_line=sys.argv[1:],
+        database=database,
+        history=given.history,
+        only_if_lost=given.only_if_lost,
+        has_as_of_option=given.as_of is not None,
+        files=files,
+        files_later=given.files_later,
+        start=given.start,
+        port=given.port,
+        overrides=overrides,
+        for_patroni=for_patroni,
+        no_service=given.no_service,
+    )
 
 
 def _wants_files(given: RecoverOptions) -> bool:
@@ -85,7 +110,7 @@ def _check_exclusive_options(given: RecoverOptions) -> None:
     if given.only:
         _check_only(given)
     if given.files_later:
-        check_later(given)
+        _check_later(given)
     if given.no_files and given.files_into:
         raise BadInput("--no-files and --files-into exclude each other", hint="remove one of them")
     if given.isolated and given.production:
@@ -117,6 +142,34 @@ def _check_only(given: RecoverOptions) -> None:
         )
     if not all(given.only or ()):
         raise BadInput("invalid --only: the name is empty", hint="name a database, for example --only shop")
+
+
+def _check_later(given: RecoverOptions) -> None:
+    """Check that the other options allow --files-later. Raises BadInput."""
+    if given.no_files or given.files_into:
+        raise BadInput(
+            "cannot use --files-later with --no-files or --files-into",
+            hint="remove one of them: the application finds its files only at their original paths",
+        )
+    if not (given.start and given.production):
+        raise BadInput(
+            "cannot use --files-later without --start and --production",
+            hint="add them: the application needs a running database that replaces the old one",
+        )
+
+
+def continuing_command(given: RecoverOptions, folder: Path) -> str:
+    """The command that continues the files of this recovery. It has no option that could replace the database."""
+    options = ["--config", str(given.config.absolute()), "--into", str(folder.absolute()), "--production"]
+    chosen = {"--to": "" if given.to == "latest" else given.to, "--from": given.from_store, "--owners": given.owners}
+    chosen["--snapshot"] = given.snapshot  # it chooses the part of the log that the database is compared with
+    chosen["--passphrase-file"] = str(given.passphrase_file.absolute()) if given.passphrase_file else ""
+    for name, value in chosen.items():
+        if value:
+            options += [name, str(value)]
+    for file in given.share_file or ():
+        options += ["--share-file", str(file.absolute())]
+    return shlex.join(["threefold", "recover", *options])
 
 
 def _parse_tablespace(text: str) -> tuple[int, Path]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Callable
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any, Final
@@ -13,13 +13,15 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.protection_steps import managed_steps, protection_steps
-from threefold.cli.recover.recovered_files import FilesOutcome, Report
+from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.terminal import Terminal
 from threefold.host.init.from_stores.successor import has_source, is_recovered
-from threefold.host.recovering.start_at_boot import Boot, present_boot, start_of_copy
+from threefold.host.recovering.files_step import FilesOutcome
+from threefold.host.recovering.recovery_order import RecoveryOrder
+from threefold.host.recovering.recovery_steps import RecoveryOutcome
+from threefold.host.recovering.start_at_boot import Boot, start_of_copy
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.postgres.server.postmaster import postmaster_of
@@ -31,6 +33,7 @@ from threefold.recover.request import RecoveryResult
 from threefold.recover.server_settings.client_access import why_closed
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
 
+Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people
 _NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")
 _PHASES = {
     "plan": "find the recovery point",
@@ -161,35 +164,32 @@ def successor_line(done: RecoveryResult, *, is_named: bool) -> str:
     return f"Keep the old server off. The new one is not protected yet{how}."
 
 
-def recovery_report(
-    given: RecoverOptions,
-    recovery: RecoveryResult,
-    superuser: Callable[[], str],
-    files: FilesOutcome,
-    *,
-    boot: Boot | None,
-    is_latest: bool,
-    reused: bool,
-) -> Report:
-    """Return the result of a recovery, as JSON fields and as text. ``reused``: it has replaced a database."""
+def recovery_report(order: RecoveryOrder, outcome: RecoveryOutcome, *, with_details: bool) -> Report:
+    """Return the result of a run, as JSON fields and as text."""
+    if isinstance(outcome.database, Marker):
+        return _files_report(order, outcome, earlier_run_lines(outcome.database))
+    recovery = outcome.database
+    files = outcome.files
+    boot = outcome.boot
     if files.sets:
         recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
-        if is_latest:
+        if order.is_latest:
             recovery = replace(recovery, notes=(*recovery.notes, UNCONFIRMED_UPLOADS))
-    as_of = given.settings.system.as_of
-    if as_of and is_latest and not recovery.verdict.is_warning:
+    as_of = order.settings.system.as_of
+    if as_of and order.is_latest and not recovery.verdict.is_warning:
         loss = f"The stores were read as they were at {iso_milliseconds(as_of)}, so later work is left out."
         recovery = replace(recovery, verdict=replace(recovery.verdict, loss=loss))
-    closed = _why_no_client(recovery, boot, reused=reused)
-    steps = _next_steps(given, recovery, files, boot, superuser(), is_closed=bool(closed))
+    closed = _why_no_client(recovery, boot, reused=outcome.reused)
+    steps = _next_steps(order, recovery, files, boot, outcome.superuser, is_closed=bool(closed))
     fields = {
         **result_facts(recovery),
         "admits_no_client": closed or None,
-        "files": files.facts(),
+        "files": files_facts(files),
         "boot": boot.facts() if boot else None,
         "next_steps": without_markup(steps),
     }
-    lines = _result_lines(given, recovery, files, boot, closed)
+    lines = result_details(recovery) if with_details else []
+    lines += _result_lines(order, recovery, files, boot, closed)
     lines += map(on_lines, steps)
     return fields, lines
 
@@ -210,21 +210,23 @@ def _has_rules_in_etc(folder: Path) -> bool:
 
 
 def _result_lines(
-    given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome, boot: Boot | None, closed: str
+    order: RecoveryOrder, recovery: RecoveryResult, files: FilesOutcome, boot: Boot | None, closed: str
 ) -> list[RenderableType]:
     """Return the text that precedes the next steps. ``closed`` says why the server admits no client."""
-    lines: list[RenderableType] = []
-    if given.output.shows_details:
-        lines += result_details(recovery)
-    lines.append("")
-    lines += database_lines(recovery, given.port if given.start else None, closed=closed)
-    lines += boot.statements() if boot else start_of_copy(given, recovery)
+    lines: list[RenderableType] = [""]
+    lines += database_lines(recovery, order.port if order.start else None, closed=closed)
+    lines += _boot_lines(boot) if boot else map(escape, start_of_copy(order, recovery))
     lines += _index_lines(recovery)
-    lines += files.lines() or [_NO_FILES]
+    lines += files_lines(files) or [_NO_FILES]
     lines += loss_lines(recovery.verdict)
     if not recovery.connections.isolated:
-        lines += ["", successor_line(recovery, is_named=is_recovered(given.settings))]
+        lines += ["", successor_line(recovery, is_named=is_recovered(order.settings))]
     return lines
+
+
+def _boot_lines(boot: Boot) -> list[str]:
+    """Return the sentence on the start at boot, unless it is a step for the user."""
+    return [] if boot.command else [escape(boot.text)]
 
 
 def _index_lines(recovery: RecoveryResult) -> list[str]:
@@ -239,7 +241,7 @@ def _index_lines(recovery: RecoveryResult) -> list[str]:
 
 
 def _next_steps(
-    given: RecoverOptions,
+    order: RecoveryOrder,
     recovery: RecoveryResult,
     files: FilesOutcome,
     boot: Boot | None,
@@ -253,12 +255,12 @@ def _next_steps(
         reload = f"kill -HUP $(head -1 {shlex.quote(str(recovery.into / 'postmaster.pid'))})"
         steps.append(f"To admit clients, add a rule for them to pg_hba.conf, and reload:  {escape(reload)}")
     if boot:
-        steps += boot.steps()
+        steps += map(escape, boot.steps())
     if not recovery.connections.isolated:
-        steps += _successor_steps(given, recovery, files, superuser)
-    steps += managed_steps(recovery, given.settings, as_method=given.datadir is not None)
-    if has_source(given.settings, given.config):
-        port = given.port if given.start else None
+        steps += _successor_steps(order, recovery, files, superuser)
+    steps += managed_steps(recovery, order.settings, as_method=order.for_patroni)
+    if has_source(order.settings, order.config):
+        port = order.port if order.start else None
         steps.append(
             f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
         )
@@ -272,24 +274,25 @@ def _with_service(step: str) -> str:
     return f"{step} --service" if re.search(r"--admin \S+$", step) else step
 
 
-def _successor_steps(given: RecoverOptions, recovery: RecoveryResult, files: FilesOutcome, superuser: str) -> list[str]:
+def _successor_steps(order: RecoveryOrder, recovery: RecoveryResult, files: FilesOutcome, superuser: str) -> list[str]:
     """List the steps that protect a successor. For the database of a cluster manager, `managed_steps` has them."""
-    if (recovery.manager or not recovery.server) and not given.settings.system.as_of:
-        return files.next_steps(given.settings, superuser, managed=bool(recovery.manager))
-    return protection_steps(given.settings, given.config, files, superuser)
+    if (recovery.manager or not recovery.server) and not order.settings.system.as_of:
+        return files_steps(files, order.settings, superuser, managed=bool(recovery.manager))
+    return protection_steps(order.settings, order.config, files, superuser)
 
 
-def files_report(
-    given: RecoverOptions, folder: Path, earlier: list[str], superuser: Callable[[], str], files: FilesOutcome
-) -> Report:
+def _files_report(order: RecoveryOrder, outcome: RecoveryOutcome, earlier: list[str]) -> Report:
     """Return the result of a run that has restored only the files. ``earlier`` has the warnings of the earlier run."""
-    boot = present_boot(given, folder) if given.production else None
+    folder = order.folder.absolute()
+    files = outcome.files
+    boot = outcome.boot
     steps: list[str] = []
     lines = [f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started."]
     if boot:
-        steps = boot.steps() + protection_steps(given.settings, given.config, files, superuser())
-        lines += boot.statements()
-    lines += files.lines()
+        steps += map(escape, boot.steps())
+        steps += protection_steps(order.settings, order.config, files, outcome.superuser)
+        lines += _boot_lines(boot)
+    lines += files_lines(files)
     lines += earlier
     if steps:
         lines.append("Skip what you have done since the earlier run; `threefold status` shows the protection.")
@@ -298,7 +301,7 @@ def files_report(
         "into": folder,
         "files_only": True,
         "notes": without_markup([line for line in earlier if line]),
-        "files": files.facts(),
+        "files": files_facts(files),
         "boot": boot.facts() if boot else None,
         "next_steps": without_markup(steps),
     }

@@ -2,30 +2,23 @@
 
 from __future__ import annotations
 
-import asyncio
 import shlex
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.cli.recover.recovered_files import FilesOutcome, up_step
+from threefold.cli.recover.recovered_files import files_steps, up_step
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.from_stores.successor import has_source
+from threefold.host.recovering.files_step import FilesOutcome
 from threefold.host.up.up_lock import is_free
-from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.components import Components
 from threefold.protect.primary import manager_advice
 from threefold.protect.primary.cluster_manager import Manager, Tool
 from threefold.protect.primary.commit_rules import wanted_standby_names
-from threefold.recover.plan.recovery_log import only_store
 from threefold.recover.request import RecoveryResult
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import Settings
-from threefold.settings.stored_settings import read_newest
 
 _REPLAY = "First start it with pg_ctl, and wait until it accepts writes."
 _START = (
@@ -48,44 +41,24 @@ _OPERATOR_STEPS = (
 )
 
 
-@asynccontextmanager
-async def reading_superuser(parts: Components, only: str | None) -> AsyncIterator[Callable[[], str]]:
-    """Ask each store in the background, and yield a function that returns the name without waiting."""
-    name = "postgres"
-
-    async def ask(store: str) -> None:
-        nonlocal name
-        with suppress(ThreefoldError):
-            found = await read_newest(only_store(parts.stores, store), parts.keyring, parts.settings.system.name)
-            if found.settings and found.settings.superuser:
-                name = found.settings.superuser
-
-    stores = only_store(parts.stores, only) if deployment_of(parts.settings).up_protects_existing_database else {}
-    tasks = [asyncio.create_task(ask(each)) for each in stores]
-    try:
-        yield lambda: name
-    finally:
-        await cancel_and_wait(*tasks)
-
-
 def protection_steps(settings: Settings, config: Path, files: FilesOutcome, superuser: str) -> list[str]:
     """Return the user's steps to protect the recovered database again.
 
     In each step, a command follows a colon and two spaces.
     """
     if settings.system.as_of is not None:
-        return [*files.next_steps(settings), *_with_new_keys(settings, superuser)]
+        return [*files_steps(files, settings), *_with_new_keys(settings, superuser)]
     home = Home(settings.folder, settings)
     option = shlex.join(["--config", str(config.absolute())])
     steps = []
     if home.lacks_key_file:
         steps.append(f"Write the key file again, with the passphrase:  {escape(home.key_export)}")
     if home.owns_primary and not is_free(home.folder):
-        return [*steps, *files.next_steps(settings, managed=True), "`threefold up` protects it again by itself."]
+        return [*steps, *files_steps(files, settings, managed=True), "`threefold up` protects it again by itself."]
     if deployment_of(settings).up_protects_existing_database:
-        with_files = files.next_steps(settings, superuser)
+        with_files = files_steps(files, settings, superuser)
         return steps + (with_files or [up_step(settings, "the database", superuser)])
-    steps += [f"Start the protection:  threefold protect {escape(option)}", *files.next_steps(settings)]
+    steps += [f"Start the protection:  threefold protect {escape(option)}", *files_steps(files, settings)]
     if not settings.files_standbys and not has_source(settings, config):
         steps.append(f"Let commits wait: set synchronous_standby_names = '{wanted_standby_names()}'.")
     return [*steps, f"Take a snapshot:  threefold snapshot {escape(option)}"]

@@ -4,23 +4,21 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from rich.markup import escape
-
-from threefold.cli.recover.options import RecoverOptions
-from threefold.features.failover.switch_host import why_no_primary_here
 from threefold.host.init.own_folders import own_parent
+from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.systemd.database_service import controls, hand_over, port_of, run_by, starter_of
 from threefold.host.systemd.database_starters import Starter, find_starters, rivals
 from threefold.host.systemd.sudo import command_as_root
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.installation import systemd_runs
+from threefold.kernel.installation import in_image, systemd_runs
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
@@ -62,10 +60,6 @@ class Boot:
         own = {"by": self.by, "unit": self.unit, "reason": self.reason, "command": self.command, "text": self.text}
         return {**own, "same_port": others}
 
-    def statements(self) -> list[str]:
-        """Return the sentence on the start at boot, unless it is a step for the user."""
-        return [] if self.command else [escape(self.text)]
-
     def steps(self) -> list[str]:
         """Return the user's steps to make the recovered server the one that starts at boot.
 
@@ -74,24 +68,25 @@ class Boot:
         steps = [_rival_step(each) for each in self.rivals]
         if self.command:
             steps.append(f"{self.text}:  {self.command}")
-        return [escape(each) for each in steps]
+        return steps
 
 
-def check_place(given: RecoverOptions, folder: Path) -> None:
-    """Name what endangers a server in ``folder``, before anything is fetched. Raises Refused."""
-    if not given.reuse:
+def check_place(order: RecoveryOrder, warn: Callable[[str], None]) -> None:
+    """Name what endangers a server in the folder, before anything is fetched. Raises Refused."""
+    folder = order.folder
+    if not order.database.reuse:
         refuse_folder_of_empty_cluster(folder)
-    if not given.production or given.datadir or run_by(given.settings, folder):
+    if not order.database.production or order.for_patroni or run_by(order.settings, folder):
         return
     if parent := temporary_parent(folder):
-        given.output.warn(f"{folder} is in {parent}, which the system can empty: production needs a lasting folder")
-    elif parent := own_parent(given.settings, folder):
-        given.output.warn(f"{folder} is in Threefold's own folder {parent}: removing that would delete the database")
-    if not given.start:
+        warn(f"{folder} is in {parent}, which the system can empty: production needs a lasting folder")
+    elif parent := own_parent(order.settings, folder):
+        warn(f"{folder} is in Threefold's own folder {parent}: removing that would delete the database")
+    if not order.start:
         return
-    for each in rivals(find_starters(), folder, str(given.port)):
+    for each in rivals(find_starters(), folder, str(order.port)):
         if not (each.cluster and each.cluster.runs):  # the check of the port names a running one
-            given.output.warn(_rival_step(each))
+            warn(_rival_step(each))
 
 
 def _rival_step(rival: Starter) -> str:
@@ -100,7 +95,7 @@ def _rival_step(rival: Starter) -> str:
 
 
 async def start_at_boot(
-    given: RecoverOptions, done: RecoveryResult, clock: Clock, progress: Progress, *, reused: bool
+    order: RecoveryOrder, done: RecoveryResult, clock: Clock, progress: Progress, *, reused: bool
 ) -> Boot | None:
     """Hand a successor over to systemd where that is possible. None for an isolated copy.
 
@@ -108,13 +103,13 @@ async def start_at_boot(
     """
     if done.connections.isolated:
         return None
-    if boot := _by_another(given, done.into, done.manager):
+    if boot := _by_another(order, done.into, done.manager):
         return boot
-    reason = _obstacle(given, done.into)
+    reason = _obstacle(order, done.into)
     if done.server and not reason:
         progress.step("service", "handing PostgreSQL over to systemd")
         try:
-            unit = await hand_over(done.server, given.settings, clock, progress.note, keep_config=reused)
+            unit = await hand_over(done.server, order.settings, clock, progress.note, keep_config=reused)
         except ThreefoldError as error:
             if postmaster_of(done.into) is None:
                 raise
@@ -122,19 +117,21 @@ async def start_at_boot(
             reason = error.message
         else:
             return _by_systemd(unit, done.into)
-    return _by_hand(given, done.into, reason, reused=reused)
+    return _by_hand(order, done.into, reason, reused=reused)
 
 
-def present_boot(given: RecoverOptions, folder: Path) -> Boot | None:
+def present_boot(order: RecoveryOrder, folder: Path) -> Boot | None:
     """Say what starts the server of an earlier run, and change nothing. None for an isolated copy."""
     if read_marker(folder).isolated:
         return None
-    if boot := _by_another(given, folder, tool_of(folder, None)):
+    if boot := _by_another(order, folder, tool_of(folder, None)):
         return boot
     existing = starter_of(find_starters(), folder, major_of(folder) or 0)
     if existing and existing.at_boot and systemd_runs() and controls(existing.unit, folder):
         return _by_systemd(existing.unit, folder)
-    return _by_hand(given, folder, _obstacle(given, folder) or "the earlier run installed none", reused=given.reuse)
+    return _by_hand(
+        order, folder, _obstacle(order, folder) or "the earlier run installed none", reused=order.database.reuse
+    )
 
 
 def _by_systemd(unit: str, folder: Path) -> Boot:
@@ -143,22 +140,22 @@ def _by_systemd(unit: str, folder: Path) -> Boot:
     return Boot("systemd", f"systemd runs it as {unit}, also after a reboot.", unit, rivals=others)
 
 
-def _by_another(given: RecoverOptions, folder: Path, manager: Tool | None) -> Boot | None:
+def _by_another(order: RecoveryOrder, folder: Path, manager: Tool | None) -> Boot | None:
     """Describe a server that is not systemd's to start, as one of a cluster manager or a container; or return None."""
     if manager:
         return Boot("manager", f"Until {manager} runs the database again, nothing starts it after a reboot.")
-    if command := run_by(given.settings, folder):
+    if command := run_by(order.settings, folder):
         return Boot(command, _BY_THREEFOLD[command])
-    if given.for_other_machine and not why_no_primary_here():
+    if order.database.for_other_machine and not in_image():
         how = "use `threefold service install-database`, or give its container `restart: unless-stopped`"
         return Boot(
             None,
             f"So that it starts after a reboot of the other machine, {how}.",
             reason="--for-other-machine was given",
         )
-    if not why_no_primary_here():
+    if not in_image():
         return None
-    ends = "This PostgreSQL ends with this container. " if given.start else ""
+    ends = "This PostgreSQL ends with this container. " if order.start else ""
     text = (
         f"{ends}Start the database's container (PostgreSQL {major_of(folder)}) on this folder. So that it starts after "
         "a reboot, its service in compose.yaml needs the line `restart: unless-stopped`."
@@ -166,13 +163,13 @@ def _by_another(given: RecoverOptions, folder: Path, manager: Tool | None) -> Bo
     return Boot("container", text)
 
 
-def _obstacle(given: RecoverOptions, folder: Path) -> str | None:
+def _obstacle(order: RecoveryOrder, folder: Path) -> str | None:
     """The first reason why this command installs no service."""
     reasons = {
         "systemd does not run here": not systemd_runs(),
-        "--no-service was given": given.no_service,
-        "--production was not given": not given.production,
-        "--start was not given": not given.start,
+        "--no-service was given": order.no_service,
+        "--production was not given": not order.database.production,
+        "--start was not given": not order.start,
         "its folder is a temporary one": temporary_parent(folder),
         "only root can install a service": os.geteuid() != 0,
         f"{SYSTEM_UNITS} is read-only for this process": not os.access(SYSTEM_UNITS, os.W_OK),
@@ -180,7 +177,7 @@ def _obstacle(given: RecoverOptions, folder: Path) -> str | None:
     return next((reason for reason, applies in reasons.items() if applies), None)
 
 
-def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused: bool) -> Boot:
+def _by_hand(order: RecoveryOrder, folder: Path, reason: str | None, *, reused: bool) -> Boot:
     """Say how a person makes the server start at boot."""
     starters = find_starters()
     existing = starter_of(starters, folder, major_of(folder) or 0)
@@ -188,9 +185,9 @@ def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused:
     if not systemd_runs():
         when = "Let this machine run the following" if postmaster_of(folder) else "Start it now, and"
         text = f"{_NOTHING}: {reason}. {when} at boot, as the owner of the folder"
-        command = _start_command(given, folder, existing if reused else None)
+        command = _start_command(order, folder, existing if reused else None)
         return Boot(None, text, reason=reason, command=command, rivals=others)
-    options = ["--config", str(given.config.absolute())]
+    options = ["--config", str(order.config.absolute())]
     if reused and existing:
         options.append("--keep-config")
     state = f"{existing.unit} has this folder, but does not run it now" if existing and existing.at_boot else _NOTHING
@@ -199,20 +196,20 @@ def _by_hand(given: RecoverOptions, folder: Path, reason: str | None, *, reused:
     return Boot(None, f"{state} ({reason}). To let systemd {effect}", reason=reason, command=command, rivals=others)
 
 
-def start_of_copy(given: RecoverOptions, done: RecoveryResult) -> list[str]:
+def start_of_copy(order: RecoveryOrder, done: RecoveryResult) -> list[str]:
     """Say how an isolated copy is started on this machine, unless the recovery has started it."""
     is_unstarted_copy = done.connections.isolated and not done.promoted
-    if not is_unstarted_copy or given.for_other_machine or why_no_primary_here():
+    if not is_unstarted_copy or order.database.for_other_machine or in_image():
         return []
-    return [escape(f"To start it:  {as_owner(done.into)}{_start_command(given, done.into, None)}")]
+    return [f"To start it:  {as_owner(done.into)}{_start_command(order, done.into, None)}"]
 
 
-def _start_command(given: RecoverOptions, folder: Path, existing: Starter | None) -> str:
+def _start_command(order: RecoveryOrder, folder: Path, existing: Starter | None) -> str:
     """Spell the command that starts the folder's server: that of its Debian cluster, or else pg_ctl."""
     if existing and existing.cluster:
         return shlex.join(["pg_ctlcluster", existing.cluster.version, existing.cluster.config.name, "start"])
     program = "pg_ctl"
-    configured = given.settings.recovery.binaries
+    configured = order.settings.recovery.binaries
     with suppress(ThreefoldError):  # without --start, the programs can be on another machine
-        program = str(find_binaries(major_of(folder), configured and given.settings.path(configured)).program(program))
+        program = str(find_binaries(major_of(folder), configured and order.settings.path(configured)).program(program))
     return shlex.join([program, "start", "-D", str(folder), "-l", str(folder / "server.log")])
