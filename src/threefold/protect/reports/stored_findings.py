@@ -152,6 +152,7 @@ _OLD_TRAITS: Final = (
 _OLD_IDS_OF_COMMITS: Final = r"(protection|guard|leader|stores|spool|primary|line-full|commit-wait|files-agent)[:/]"
 _OLD_BLOCK: Final = (
     r"^(commit-wait/blocked|leader): commits (wait: |never return|of every role never return)"
+    r"|^leader: .*: commits wait until one runs$|^guard-not-acting: commits wait without a limit"
     r"|^(protection|files-agent/\S+): (nobody can save|.* has ended: commits wait for )"
 )
 _OLD_FAILED_STORE: Final = r"([\w.-]+) (?:does not answer|takes no writes|is unavailable|is full)"
@@ -166,7 +167,7 @@ _OLD_EFFECT: Final = (
     r"| \(Threefold's folder is on that disk too\)"
 )
 _OLD_REPETITION: Final = r"(?<=does not answer) \(\S+ cannot be reached\)"
-_OLD_START: Final = r"(threefold protect(?! --)|threefold files run(?: --standby \w+)?)"
+_OLD_START: Final = r"(?<!of `)(threefold protect(?! --|` counts)|threefold files run(?: --standby \w+)?)"
 
 
 def with_facts_of_text(finding: Finding) -> Finding:
