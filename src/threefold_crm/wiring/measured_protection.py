@@ -160,10 +160,11 @@ def _state_of(status: ProtectionStatus) -> ProtectionState:
 
 
 def _faults(found: Iterable[Finding]) -> tuple[StatusReason, ...]:
-    """Of those with the same effect and hint, such as "commits wait: ...", only the first."""
+    """Of those with the same hint that block commits, or that have one id, only the first."""
     faults: dict[tuple[str, str], StatusReason] = {}
     for each in found:
-        faults.setdefault((each.text.partition(":")[0], each.remedy), StatusReason(each.text, each.remedy))
+        effect = "commits wait" if each.blocks_commits else each.id
+        faults.setdefault((effect, each.remedy), StatusReason(each.text, each.remedy))
     return tuple(faults.values())
 
 

@@ -112,7 +112,7 @@ def test_a_note_is_shown_with_its_remedy(printed):
 
 @pytest.mark.parametrize(("rpo_s", "loss"), [(0, NO_LOSS), (20, "of the last 20 s in docs"), (None, "files of docs")])
 def test_the_loss_includes_the_files(printed, rpo_s, loss):
-    files = SetCondition(SimpleNamespace(name="docs"), True, {}, rpo_s=rpo_s)
+    files = SetCondition(wanted=SimpleNamespace(name="docs"), runs=True, faults={}, rpo_s=rpo_s)
     assert loss in printed(status_of(files=(files,)))
 
 

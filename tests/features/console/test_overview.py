@@ -29,12 +29,13 @@ from threefold.features.console.pages.overview_page import charts_of
 from threefold.features.console.shown_systems import CURRENT_S
 from threefold.features.undo.alerts.beacon import Alert, WatchState
 from threefold.features.undo.undo_health import Watcher
-from threefold.health.rules.files_condition import WantedSet, assess_files
+from threefold.health.rules.files_condition import assess_files
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.hints import Shell
 from threefold.protect.primary.commit_wait import Effect, commit_finding
+from threefold.protect.reports.files_beacon import WantedSet
 from threefold.protect.reports.wait_history import STEP_S, History
 
 MARKUP = '<img src=x onerror="alert(1)">'

@@ -12,9 +12,8 @@ import pytest
 from tests.support.monitoring.promtool import check_query
 from tests.support.monitoring.simulation import KEYRING, WAITING, Node, World, world
 from threefold.health.monitor.files_faults import FilesFaults
-from threefold.health.rules.files_condition import WantedSet
 from threefold.protect.primary.agent_links import AgentLink
-from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, files_problem, write_agent
+from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet, files_problem, write_agent
 
 __all__ = ["world"]
 

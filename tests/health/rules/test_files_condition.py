@@ -12,7 +12,7 @@ from rich.console import Console
 
 from threefold.cli.status import check, view
 from threefold.cli.status.all_systems import systems_lines
-from threefold.health.rules.files_condition import WantedSet, assess_files, with_files
+from threefold.health.rules.files_condition import assess_files, with_files
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection
 from threefold.health.status.json_form import systems_json
 from threefold.health.status.system_status import ProtectionStatus, Sites
@@ -20,7 +20,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect.applications.known_applications import Application, lacking_files, may_lack_files, presets
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import Effect, commit_finding
-from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, files_problem
+from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet, files_problem
 from threefold.protect.reports.leader_beacon import LeaderStatus
 
 NOW, NAME = datetime(2026, 1, 1, tzinfo=UTC), "threefold_files"

@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.statuses import NOW, stalled_agent, status_of
-from threefold.health.rules.files_condition import WantedSet, assess_files
+from threefold.health.rules.files_condition import assess_files
 from threefold.health.rules.judgement import Core, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, Protection
 from threefold.health.status.json_form import systems_json
@@ -17,7 +17,7 @@ from threefold.health.status.status_words import store_state
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import GOES_ON, WAIT, CommitReport
 from threefold.protect.production.life import shows_life
-from threefold.protect.reports.files_beacon import AgentStatus, SetStatus
+from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet
 from threefold.protect.reports.line_meter import LineMeter, LineReading
 from threefold.protect.reports.line_report import LineReport, too_slow
 

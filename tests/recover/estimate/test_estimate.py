@@ -9,10 +9,9 @@ import pytest
 
 from tests.support.statuses import NOW, status_of
 from tests.support.storage.replay_inputs import MB16
-from threefold.health.rules.files_condition import WantedSet
 from threefold.health.status.recovery_outlook import basis
 from threefold.kernel.lsn import Lsn
-from threefold.protect.reports.files_beacon import AgentStatus, SetStatus
+from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet
 from threefold.recover.estimate.current_estimate import NO_FILES, ReportedFiles, outlook_of, snapshots_of, stored_files
 from threefold.recover.estimate.estimate import (
     DEFAULT_RATES,

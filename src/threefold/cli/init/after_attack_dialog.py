@@ -13,7 +13,6 @@ from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.init.store_report import attack_warnings, require_passed, verdict
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
-from threefold.health.checks.survival import survival_of
 from threefold.host.init.after_attack_steps import up_command
 from threefold.host.init.create import new_passphrase, refuse_unless_new, store_ports
 from threefold.host.init.for_database.dialogue import Dialogue
@@ -34,7 +33,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import together
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.protect.reports.store_memory import remember
+from threefold.protect.reports.store_memory import remember, survival_of
 from threefold.protect.reports.survival import with_answers
 from threefold.recover.sheet.recovery_sheet import SHEET, write_page
 from threefold.recover.sheet.server_facts import ServerFacts

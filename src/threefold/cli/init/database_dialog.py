@@ -26,7 +26,6 @@ from threefold.cli.init.store_report import (
 )
 from threefold.cli.shared.common import execute
 from threefold.features.cost.stores_outlook import outlook_of
-from threefold.health.checks.survival import survival_of
 from threefold.health.requirements.applications import after_row_text
 from threefold.health.requirements.cluster_rules import one_address
 from threefold.host.init.create import checked_passphrase, refuse_unless_new, store_ports
@@ -46,7 +45,7 @@ from threefold.postgres import hosts
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import HOOK
-from threefold.protect.reports.store_memory import remember
+from threefold.protect.reports.store_memory import remember, survival_of
 from threefold.protect.reports.survival import with_answers
 from threefold.recover.sheet.machine_steps import IN_COMPOSE_HOWTO, compose_up
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, write_sheet

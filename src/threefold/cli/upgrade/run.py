@@ -18,6 +18,7 @@ from threefold.cli.upgrade.options import AcceptOptions, BeginOptions, FinishOpt
 from threefold.features.managed_database.source_wiring import has_copy_ended
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.features import Feature
+from threefold.kernel.output.remedy import Remedy
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.version import version
 from threefold.protect.components import Components, active_site_reader
@@ -185,7 +186,7 @@ async def accept(given: AcceptOptions) -> None:
         await _write(given, parts, notice)
         for problem in primary.problems:
             if effect_of(problem) is Effect.UNCONFIRMED:
-                output.warn(f"{problem.text}; hint: {problem.remedy}")
+                output.warn(Remedy(problem.text, "; hint: ", problem.remedy))
         part = seen.stored.part + 1 if notice.ends(seen.stored.part) else seen.stored.part
         if waits and (command := await missing_take_over(parts)):
             output.warn(escape(f"this replaced server stays unprotected until it takes over\nhint: {command}"))

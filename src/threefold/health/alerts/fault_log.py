@@ -31,7 +31,7 @@ class Telling:
     faults: tuple[tuple[str, str], ...] = ()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class FaultEntry:
     """The beginning or the end of a fault. Times are Unix times; ``at`` orders the entries of one fault."""
 

@@ -67,10 +67,13 @@ def _event_message(system: str, entry: FaultEntry) -> Message:
     """Build the message about an event, which has all fields of a single fault's."""
     told = entry.telling
     single = _single_message(system, replace(entry, fault=told.lead))
+
     label = single.facts["severity"].upper() if entry.began else "RESOLVED"
     headline = f"{system}: {label}: {_STAGES.get(told.stage, '')}{entry.text}"
-    lines = [headline, told.meaning, entry.hint and f"What to do: {entry.hint}"]
-    lines.append(f"{_period(entry)}, reported from {entry.sender.rpartition(' on ')[2]}.")
+    advice = f"What to do: {entry.hint}" if entry.hint else ""
+    host = entry.sender.rpartition(" on ")[2]
+    lines = [headline, told.meaning, advice, f"{_period(entry)}, reported from {host}."]
+
     faults = [{"fault": fault, "summary": text} for fault, text in told.faults]
     facts = {**single.facts, "stage": told.stage, "meaning": told.meaning, "faults": faults}
     subject = shorten(headline, _SUBJECT_CHARACTERS, placeholder=" ...")
@@ -94,6 +97,9 @@ def _single_message(system: str, entry: FaultEntry) -> Message:
     severity = "critical" if is_critical else "warning"
     headline = f"{system}: {severity.upper() if entry.began else 'RESOLVED'}: "
     text = f"{headline}{entry.text}\n{_period(entry)}, reported by {entry.sender}."
+    if entry.hint:
+        text += f"\nHint: {entry.hint}"
+
     facts = {
         "fault": entry.fault,
         "severity": severity,
@@ -104,8 +110,8 @@ def _single_message(system: str, entry: FaultEntry) -> Message:
         "sender": entry.sender,
     }
     event = "fault_began" if entry.began else "fault_ended"
-    subject = headline + entry.text.partition(": ")[0]
-    return Message(entry.id, event, system, subject, text + (f"\nHint: {entry.hint}" if entry.hint else ""), facts)
+    subject = headline + entry.text.partition(": ")[0]  # only shortened; the body has the whole text
+    return Message(id=entry.id, event=event, system=system, subject=subject, text=text, facts=facts)
 
 
 def trial_message(system: str, message_id: str, host: str) -> Message:

@@ -8,13 +8,13 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.health.checks.context import Context
-from threefold.health.checks.survival import NO_LOCK, is_said_elsewhere, survival_of
+from threefold.health.checks.survival import NO_LOCK, is_said_elsewhere
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
-from threefold.protect.reports.store_memory import recall, remember
+from threefold.protect.reports.store_memory import recall, remember, survival_of
 from threefold.protect.reports.survival import REDUCED, Kept, reductions, with_answers
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings

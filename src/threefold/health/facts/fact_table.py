@@ -17,7 +17,6 @@ from typing import Any, Final
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.facts.fact_cache import Fact, StoredFact
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.rules.files_condition import BeaconSeen
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity
@@ -26,7 +25,7 @@ from threefold.protect.components import Components, journal_of
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.registry import registration
-from threefold.protect.reports.files_beacon import find_agent
+from threefold.protect.reports.files_beacon import BeaconSeen, find_agent
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.lost_commits import Loss
 from threefold.protect.reports.lost_data import Integrity, read_integrity

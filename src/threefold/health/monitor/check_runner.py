@@ -14,6 +14,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.remedy import Command
 from threefold.kernel.process.start_order import after_starts
 from threefold.protect.applications.acceptance import accepts
 from threefold.protect.reports.check_results import OVERDUE, Check, Results, is_within, updated
@@ -160,7 +161,7 @@ def _note_delay(state: _State, feed: LeaderFeed, now: float) -> None:
 def _overdue(state: _State) -> Finding:
     cause = f"the check {state.check.name} has had no answer for more than an hour ({state.trouble})"
     consequence = f"it is unknown whether {state.check.question}"
-    return Finding(f"{OVERDUE}/{state.check.name}", Severity.WARNING, cause, "threefold check", consequence)
+    return Finding(f"{OVERDUE}/{state.check.name}", Severity.WARNING, cause, Command("check"), consequence)
 
 
 def _rules_out(state: _State, fault: str) -> bool:

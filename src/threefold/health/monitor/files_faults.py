@@ -9,21 +9,13 @@ from typing import Final
 from threefold.health.facts.fact_cache import FactCache, RefreshPace
 from threefold.health.facts.fact_table import FILES_AGENT
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.rules.files_condition import (
-    BeaconSeen,
-    Cause,
-    SetCondition,
-    WantedSet,
-    agent_id,
-    assess_files,
-    fault_id,
-)
+from threefold.health.rules.files_condition import Cause, SetCondition, agent_id, assess_files, fault_id
 from threefold.health.rules.protection import Commits
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.output.words import exact_duration
-from threefold.protect.reports.files_beacon import FilesProblemKind
+from threefold.protect.reports.files_beacon import BeaconSeen, FilesProblemKind, WantedSet
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 
 _MAX_INTERVAL_S: Final = 20.0

@@ -30,14 +30,19 @@ from threefold.kernel.output.words import plural, size
 from threefold.protect.primary import manager_advice
 from threefold.protect.primary.agent_links import AgentLink, agent_command
 from threefold.protect.primary.commit_wait import Effect, effect_of
-from threefold.protect.reports.files_beacon import AgentStatus, FilesProblemKind, RestoreLeft, SetStatus
+from threefold.protect.reports.files_beacon import (
+    AgentStatus,
+    BeaconSeen,
+    FilesProblemKind,
+    RestoreLeft,
+    SetStatus,
+    WantedSet,
+)
 from threefold.protect.reports.line_report import Backlog, roughly
 
 # The problems despite which every file of a set is stored.
 _HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE})
 _LINE_FIGURES_HOLD_S: Final = 45.0  # the leader's monitoring keeps a beacon for 20 s
-
-BeaconSeen = tuple[AgentStatus | None, bool]  # as `find_agent` returns it
 
 
 class Cause(StrEnum):
@@ -54,17 +59,7 @@ class Cause(StrEnum):
 _AFTER_A_START: Final = frozenset({*Cause, FilesProblemKind.FAILING}) - {Cause.FOLLOWS}
 
 
-@dataclass(frozen=True, slots=True)
-class WantedSet:
-    """A set of files as the settings name it. ``waits`` means that commits are meant to wait for it."""
-
-    name: str
-    path: str
-    standby: str
-    waits: bool
-
-
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SetCondition:
     """The judgement of how well one set of files is protected.
 
@@ -168,15 +163,17 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
     def failing(text: str, remedy: str, explained_by: tuple[Origin, ...] = ()) -> SetCondition:
         name = fault_id(wanted.name, FilesProblemKind.FAILING)
         fault = Finding(name, Severity.CRITICAL, f"files {wanted.name}: {text}", remedy, explained_by=explained_by)
-        return SetCondition(wanted, True, {FilesProblemKind.FAILING: fault})
+        return SetCondition(wanted=wanted, runs=True, faults={FilesProblemKind.FAILING: fault})
 
     # What the primary shows.
     if commits.agents is None:
         text = f"unknown whether {agent} runs: the primary does not show its standbys"
-        return SetCondition(wanted, None, {Cause.UNKNOWN: about_agent(Severity.UNKNOWN, text, Command("check"))})
+        return SetCondition(
+            wanted=wanted, runs=None, faults={Cause.UNKNOWN: about_agent(Severity.UNKNOWN, text, Command("check"))}
+        )
     link = next((each for each in commits.agents if each.name == wanted.standby), None)
     if link is None:
-        return SetCondition(wanted, False, {Cause.NO_AGENT: _absent(wanted.standby, seen)})
+        return SetCondition(wanted=wanted, runs=False, faults={Cause.NO_AGENT: _absent(wanted.standby, seen)})
     if link.cut_off:
         remedy = "check the stores from the agent's host"
         return failing(f"{agent} cannot write to two stores", remedy, explained_by=(Origin.STORES, Origin.LINE))
@@ -184,12 +181,16 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
     # What the agent's beacon shows.
     if not certain:
         text = f"the state of {agent} is unknown: too few stores answer"
-        return SetCondition(wanted, True, {Cause.UNKNOWN: about_agent(Severity.UNKNOWN, text, Command("store status"))})
+        return SetCondition(
+            wanted=wanted,
+            runs=True,
+            faults={Cause.UNKNOWN: about_agent(Severity.UNKNOWN, text, Command("store status"))},
+        )
     if beacon is None or beacon.state != "running":
         why = f": {beacon.reason}" if beacon and beacon.state == "waiting" else ""
         starting = about_agent(Severity.WARNING, f"{agent} is starting{why}")
         starting = replace(starting, plain_cause=f"{agent} is starting{plain_terms(why)}")
-        return SetCondition(wanted, True, {Cause.STARTING: starting})
+        return SetCondition(wanted=wanted, runs=True, faults={Cause.STARTING: starting})
     status = next((each for each in beacon.sets if each.name == wanted.name), None)
     if status is None:
         remedy = f"give the agent on {beacon.host} these settings, and restart it"

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from threefold.health.rules.files_condition import Cause, SetCondition, WantedSet, absent_agent, with_restore
+from threefold.health.rules.files_condition import Cause, SetCondition, absent_agent, with_restore
 from threefold.kernel.errors import Refused
 from threefold.protect.files.later.record import restore_left
 from threefold.protect.files.restoring.hold import check_hold, hold_file
+from threefold.protect.reports.files_beacon import WantedSet
 from threefold.settings.sections.sections import Settings
 
 

@@ -129,7 +129,7 @@ class Surroundings:
     erased: Finding | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Health:
     """The judgement of a system, in three scopes.
 

@@ -29,7 +29,7 @@ from threefold.health.facts.fact_table import (
 )
 from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.writable_servers import ask_hosts
-from threefold.health.rules.files_condition import BeaconSeen, SetCondition, assess_files
+from threefold.health.rules.files_condition import SetCondition, assess_files
 from threefold.health.rules.judged_sets import wanted_sets, with_holds, with_restores
 from threefold.health.rules.judgement import Core
 from threefold.health.rules.protection import GRAVEST, Assessment, Commits, LeaderSeen, Protection
@@ -70,6 +70,7 @@ from threefold.protect.production.primary_judgement import too_few_stores
 from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.erased_stores import read_contents
+from threefold.protect.reports.files_beacon import BeaconSeen
 from threefold.protect.reports.idle_leader import wake_for_status
 from threefold.protect.reports.leader_beacon import LEADER, LeaderStatus, decode_each
 from threefold.protect.reports.store_memory import recall

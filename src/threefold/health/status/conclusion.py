@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold.health.checks.survival import survival_of
 from threefold.health.health_feature import HealthFeatures
 from threefold.health.rules.files_condition import with_lost_data
 from threefold.health.rules.health_settings import setup_of
@@ -19,7 +18,7 @@ from threefold.kernel.output.finding import Finding
 from threefold.protect.applications.known_applications import lacking_files
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.reports.store_memory import recall
+from threefold.protect.reports.store_memory import recall, survival_of
 from threefold.settings.sections.sections import Settings
 
 UNJUDGED: Final = Assessment(Protection.UNKNOWN, False, ())

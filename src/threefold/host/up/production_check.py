@@ -166,7 +166,7 @@ class ProductionCheck:
         settings, is_other_system = self._home.settings, judgement.is_other_system
         reason = standing_reason(judgement.standing, judgement.leader, settings, is_other_system=is_other_system)
         if self._stays:
-            self._reports.warn(f"{reason.text}\n{reason.remedy}")
+            self._reports.warn(Remedy.of_steps(reason.text, reason.remedy))
             self._is_decided = self._has_warned = True
             return
         hint = self._rehearsal_hint() if judgement.is_rehearsal else reason.remedy

@@ -15,6 +15,7 @@ from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import accept_hint, accepts, is_accepted, quoted
 from threefold.protect.applications.database_pattern import includes
@@ -28,7 +29,7 @@ DATABASE: Final = "database"
 FOLDER: Final = "folder"
 NOT_RECOGNISED: Final = "not checked whether an application has unprotected files"
 _MAX_NAMES: Final = 3
-ADD_SET: Final = "add [[files]] (docs/howto/protect-files.md)"
+ADD_SET: Final = Remedy("add [[files]] (", ManualPage("docs/howto/protect-files.md"), ")")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +53,7 @@ class LeftOut:
     @property
     def hint(self) -> str:
         """Return the advice for this gap: how to close it, or else how to accept it."""
-        return f"{self.remedy}; or {accept_hint(self.key)}"
+        return Remedy(self.remedy, "; or ", accept_hint(self.key))
 
     @property
     def reason(self) -> Finding:
@@ -100,7 +101,7 @@ class Coverage:
                 SET,
                 name,
                 f"the stores have the set of files {name}, but the settings do not, so nothing new is stored in it",
-                f"unless it was renamed or is no longer needed, {ADD_SET} with the name {name} again",
+                Remedy("unless it was renamed or is no longer needed, ", ADD_SET, f" with the name {name} again"),
             )
             for name in sorted(stored)
             if name not in self.sets
@@ -125,7 +126,7 @@ class Coverage:
                     f"{name} in database {database} has {plural(rows, 'file')} in a bucket or at another provider "
                     f"({_first(sorted(each.places))}), which no set protects"
                 )
-                remedy = f"{ADD_SET} with the bucket as its `path` and with database = {quoted(database)}"
+                remedy = Remedy(ADD_SET, f" with the bucket as its `path` and with database = {quoted(database)}")
                 yield self.gap(ELSEWHERE, database, text, remedy)
 
     def not_counted(self, counted: Iterable[RowsElsewhere]) -> Iterator[tuple[str, ThreefoldError]]:
@@ -209,7 +210,7 @@ class Coverage:
                 "database, which are not protected"
             )
             places = "; ".join(f"{each.holds}: {each.where}" for each in lacking)
-            yield self.gap(KEYS, application.database, text, f"{ADD_SET} for {places}")
+            yield self.gap(KEYS, application.database, text, Remedy(ADD_SET, f" for {places}"))
 
     def gap(self, kind: str, subject: str, text: str, remedy: str) -> LeftOut:
         """Build a gap, marked as accepted if the setting ``accept`` matches it."""

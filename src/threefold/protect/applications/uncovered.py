@@ -21,6 +21,7 @@ from typing import Final
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Remedy
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.protect.applications.acceptance import quoted
 from threefold.protect.applications.database_pattern import EVERY_DATABASE, excluded_in_each, includes, is_pattern
@@ -136,8 +137,8 @@ class _Search:
         """Describe a database whose attachments no set has."""
         database = application.database
         text = f"no set protects the {files.holds} of {application.preset.name} in database {database}"
-        remedy = (
-            self._widening(files) or f"{ADD_SET} for {files.where}, with database = {quoted(database)} in that table"
+        remedy = self._widening(files) or Remedy(
+            ADD_SET, f" for {files.where}, with database = {quoted(database)} in that table"
         )
         return self._coverage.gap(DATABASE, database, text, remedy)
 
@@ -175,7 +176,7 @@ class _Search:
                     table = f"name = {quoted(self._free_name(files.name))}, path = {quoted(str(folder))}"
                     if files.exclude:
                         table += f", exclude = [{', '.join(map(quoted, files.exclude))}]"
-                    yield self._coverage.gap(FOLDER, str(folder), text, f"{ADD_SET} with {table}")
+                    yield self._coverage.gap(FOLDER, str(folder), text, Remedy(ADD_SET, f" with {table}"))
 
     def _free_name(self, name: str) -> str:
         """Return this name for a new set, with a number if the settings have it already."""

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
-from shlex import quote
 from typing import Final
 
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.components import Components, active_site_reader, open_parts, open_unchecked, primary_of
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
@@ -48,13 +48,12 @@ def standing_reason(
     """
     deployment = deployment_of(settings)
     if deployment.up_has_started:
-        folder = quote(str(settings.folder))
         runs_only_with_up = deployment.ownership.owns_primary
-        detach = "" if runs_only_with_up else f"threefold down {folder} --release --drop-slot"
+        detach = "" if runs_only_with_up else Command("down", settings.folder, "--release", "--drop-slot")
     else:
         detach = "stop Threefold here, and reset synchronous_standby_names"
     if is_other_system:
-        hint = f"{advice(standing, take_over='', detach=detach)}\n{_way_back(standing, settings)}".lstrip()
+        hint: str = Remedy.of_steps(advice(standing, take_over="", detach=detach), _way_back(standing, settings))
     else:
         hint = advice(standing, take_over=_take_over_command(settings), detach=detach)
     return Finding("not-production", Severity.CRITICAL, explanation(standing, leader), hint)
@@ -70,21 +69,22 @@ def open_fork_hint(settings: Settings) -> str:
 def _take_over_command(settings: Settings) -> str:
     """Return how this user makes the primary production."""
     if deployment_of(settings).up_has_started:
-        return f"threefold up {quote(str(settings.folder))} --take-over"
-    return "run once: threefold protect --take-over"
+        return Command("up", settings.folder, "--take-over")
+    return Remedy("run once: ", Command("protect", "--take-over"))
 
 
 def _way_back(standing: Standing, settings: Settings) -> str:
     """Say how a person gives up an upgrade, at a primary from before it. A copy refuses `threefold upgrade`."""
     if standing.role is ProductionRole.COPY:
-        return "to undo the upgrade, recover a moment before it: threefold list"
-    return (
-        "to undo the upgrade and all later changes, stop the new cluster, then:\n"
-        "  threefold upgrade accept --back --no-wait\n"
-        f"  {_take_over_command(settings)}\n"
-        "  threefold upgrade accept --back\n"  # waits for the first snapshot, which needs the take-over
-        "  threefold upgrade finish"
+        return Remedy("to undo the upgrade, recover a moment before it: ", Command("list"))
+    commands = (
+        Command("upgrade accept", "--back", "--no-wait"),
+        _take_over_command(settings),
+        Command("upgrade accept", "--back"),  # waits for the first snapshot, which needs the take-over
+        Command("upgrade finish"),
     )
+    steps = (Remedy("  ", each) for each in commands)
+    return Remedy.of_steps("to undo the upgrade and all later changes, stop the new cluster, then:", *steps)
 
 
 async def other_system_error(judgement: Judgement, settings: Settings) -> ThreefoldError | None:

@@ -29,6 +29,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import TYPE_CHECKING, Final
 
+from threefold.kernel.output.remedy import Remedy
 from threefold.protect.production.origin import FIRST_SERVER, RecoveryOrigin
 from threefold.protect.production.succession import Chain, Succession, SuccessionCause, next_choice, replacements
 
@@ -266,14 +267,16 @@ def advice(standing: Standing, *, take_over: str, detach: str) -> str:
     """Name the ways on for a replaced server or a copy, one in each line. A command is "" if that is impossible."""
     if standing.role is ProductionRole.REPLACED:
         lines = ["let the application use the new production, and copy what exists only here"]
-        lines.append(f"then, before you stop this PostgreSQL: {detach}" if detach else "then stop this PostgreSQL")
+        lines.append(
+            Remedy("then, before you stop this PostgreSQL: ", detach) if detach else "then stop this PostgreSQL"
+        )
         way_on = "or to go on with this database, without the successor's changes"
     else:
-        lines = [f"to keep it as a copy, without Threefold: {detach}"] if detach else []
+        lines = [Remedy("to keep it as a copy, without Threefold: ", detach)] if detach else []
         way_on = "to make it production, which stops the other server"
     if take_over:
-        lines.append(f"{way_on}: {take_over}")
-    return "\n".join(lines)
+        lines.append(Remedy(way_on, ": ", take_over))
+    return Remedy.of_steps(*lines)
 
 
 def _whereabouts(leader: LeaderStatus | None) -> str:

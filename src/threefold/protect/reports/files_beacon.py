@@ -130,6 +130,19 @@ class AgentStatus:
     line_rate: int = 0
 
 
+BeaconSeen = tuple[AgentStatus | None, bool]  # as `find_agent` returns it
+
+
+@dataclass(frozen=True, slots=True)
+class WantedSet:
+    """A set of files as the settings name it. ``waits`` means that commits are meant to wait for it."""
+
+    name: str
+    path: str
+    standby: str
+    waits: bool
+
+
 def beacon_key(standby: str) -> str:
     """Return the object key of the beacon of the files agent with this standby name."""
     return f"beacons/files-{standby}"

@@ -19,7 +19,7 @@ from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.installation import state_dir_of_unit
 from threefold.protect.guard.guard_wiring import guard_folder, store_addresses
-from threefold.protect.reports.survival import Kept
+from threefold.protect.reports.survival import Kept, Survival
 from threefold.settings.console_folder import STATE_DIR
 from threefold.settings.sections.sections import Settings
 
@@ -57,6 +57,14 @@ def remember(settings: Settings, *, epoch: int = 0, keeping: Sequence[Kept] = ()
         with suppress(OSError):
             replace_file(file, text, mode=_READABLE_BY_ALL, draft_name=f"{file.name}.{os.getpid()}")
             return
+
+
+def survival_of(settings: Settings, kept: Sequence[Kept]) -> Survival | None:
+    """Judge the stores of the settings, without one that is being replaced. Returns None before the first probe."""
+    known = {each.store: each for each in kept}
+    replaced = {store.replaces for store in settings.store}
+    stores = tuple(known.get(each.name, Kept(each.name)) for each in settings.store if each.name not in replaced)
+    return Survival(stores, has_locks=bool(settings.locked_stores)) if kept else None
 
 
 def _files(settings: Settings) -> list[Path]:

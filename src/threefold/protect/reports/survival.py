@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity, Trait
-from threefold.kernel.output.remedy import Remedy
+from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.kernel.output.words import duration, exact_duration, plural, sentence, together
 from threefold.protect.applications.acceptance import accept_hint
 from threefold.storage.stores.keeping import ATTACK_PAGE, Keeping
@@ -68,7 +68,10 @@ def reductions(stores: Iterable[Kept]) -> Iterator[Finding]:
         else:
             continue
         remedy = Remedy(
-            "this can prepare an attack (", ATTACK_PAGE, "): set it back, or if it is intended, ", accept_hint(name)
+            "this can prepare an attack (",
+            ManualPage(ATTACK_PAGE),
+            "): set it back, or if it is intended, ",
+            accept_hint(name),
         )
         yield Finding(
             name, Severity.WARNING, cause, remedy, subject=f"keeping of {each.store}", traits=(Trait.NAMES_ACCEPT,)
@@ -103,7 +106,7 @@ class Survival:
     def finding(self) -> Finding:
         """Return the judgement for `threefold check`. Its warning is advice, and changes no state."""
         severity = Severity.OK if self.survives else Severity.WARNING
-        remedy = "" if self.survives else Remedy("let two stores keep deleted copies: ", ATTACK_PAGE)
+        remedy = "" if self.survives else Remedy("let two stores keep deleted copies: ", ManualPage(ATTACK_PAGE))
         return Finding(
             DELETABLE, severity, self._count(), remedy, self._consequence(), subject="attack", traits=(Trait.LIMIT,)
         )

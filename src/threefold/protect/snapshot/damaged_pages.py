@@ -17,6 +17,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.postgres.replication.checksum_failures import FailedFile, RelationDataFile
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.beacons import read_beacon, write_beacon
@@ -64,10 +65,13 @@ class ServerDamage:
     def hint(self) -> str:
         """Return the advice on how to repair the damage, which differs for the primary and the standby."""
         if self.server == "standby":
-            return "`threefold standby --rebuild` replaces it; until then: `threefold snapshot --from primary`"
-        return (
-            "check the disk, and rebuild the index or restore the table; then: `threefold snapshot --full --from "
-            "primary`. For a snapshot with the damage: `threefold snapshot --allow-damaged-pages`"
+            until_then = Command("snapshot", "--from", "primary")
+            return Remedy(Command("standby", "--rebuild").quoted, " replaces it; until then: ", until_then.quoted)
+        return Remedy(
+            "check the disk, and rebuild the index or restore the table; then: ",
+            Command("snapshot", "--full", "--from", "primary").quoted,
+            ". For a snapshot with the damage: ",
+            Command("snapshot", "--allow-damaged-pages").quoted,
         )
 
 

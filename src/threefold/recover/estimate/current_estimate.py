@@ -6,9 +6,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.health.rules.files_condition import BeaconSeen, WantedSet
 from threefold.kernel.lsn import Lsn
-from threefold.protect.reports.files_beacon import SetStatus
+from threefold.protect.reports.files_beacon import BeaconSeen, SetStatus, WantedSet
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.recover.estimate.estimate import Rates, Sizes, Times, estimate
 from threefold.recover.estimate.replay_limit import allowed_log_bytes

@@ -14,7 +14,6 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
-from threefold.health.checks.survival import survival_of
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -22,7 +21,7 @@ from threefold.kernel.installation import in_image
 from threefold.postgres.binaries import find_binaries
 from threefold.protect.components import Components, primary_of
 from threefold.protect.reports.leader_beacon import read_leader
-from threefold.protect.reports.store_memory import recall
+from threefold.protect.reports.store_memory import recall, survival_of
 from threefold.recover.sheet.machine_steps import compose_up, needs_of, port_of
 from threefold.recover.sheet.page import Sheet, title_of, to_html
 from threefold.recover.sheet.printed import file_sets, read_printed, record_printed

@@ -16,6 +16,7 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.remedy import Remedy
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_wait import Effect, effect_of
 from threefold.protect.registry.known_processes import KnownProcess, why_held_back
@@ -220,7 +221,7 @@ def _require_protection(seen: Situation) -> None:
         raise Unavailable("no DRaaS server streams from the primary", hint="threefold protect")
     for problem in primary.problems:
         if effect_of(problem) is Effect.UNCONFIRMED:
-            raise Refused(problem.text, hint=f"{problem.remedy} If that is intended, add --force")
+            raise Refused(problem.text, hint=Remedy(problem.remedy, " If that is intended, add --force"))
     if seen.alarmed_agents:
         raise Unavailable(
             f"the agent at {', '.join(seen.alarmed_agents)} takes the primary for failed, and could order a switch",

@@ -14,6 +14,7 @@ from itertools import groupby, islice
 from typing import Final, NamedTuple
 
 from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
@@ -228,9 +229,10 @@ class GapBook:
             f"{place} has changed to another volume or folder, where {kept} {'is' if missing.files == 1 else 'are'} "
             f"missing ({shown(missing.first or b'') or place}{', ...' * (missing.files > 1)}); the stores keep them"
         )
-        hint = (
-            f"if that is the wrong volume, mount the right one. To bring the files here: threefold files restore "
-            f"{self._name} --in-place. To count them as deleted, {accept_hint(key)}"
+        hint = Remedy(
+            "if that is the wrong volume, mount the right one. To bring the files here: ",
+            Command("files restore", self._name, "--in-place"),
+            f". To count them as deleted, {accept_hint(key)}",
         )
         return ProtectionGap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
 
@@ -251,9 +253,10 @@ class GapBook:
             key, since_us, text = old.key, old.since_us, old.text
         else:
             return None
-        hint = (
-            f"until they expire, the earlier versions are kept: threefold files restore {self._name} --at "
-            f"{_second(since_us)} --into DIR; if the change was intended, {accept_hint(key)}"
+        hint = Remedy(
+            "until they expire, the earlier versions are kept: ",
+            Command("files restore", self._name, "--at", _second(since_us), "--into", "DIR"),
+            f"; if the change was intended, {accept_hint(key)}",
         )
         return ProtectionGap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import accept_hint, is_accepted
 from threefold.protect.reports.files_beacon import FilesProblemKind, SetStatus, files_problem
@@ -65,10 +66,12 @@ def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings
         return RowFindings(accepted=(f"{text}; lower {start}{allowed} to {key} in `accept`, or it hides a new loss",))
     if missing == allowed or is_accepted(key, accept):
         return RowFindings(accepted=(text,))
-    hint = (
-        "if the application now writes to another folder, correct `path` in [[files]]; also see `exclude`. "
-        f"`threefold drill run` names such files, and `threefold files restore {name}` brings deleted ones back; "
-        f"if they are permanently lost, {accept_hint(key)}"
+    hint = Remedy(
+        "if the application now writes to another folder, correct `path` in [[files]]; also see `exclude`. ",
+        Command("drill run").quoted,
+        " names such files, and ",
+        Command("files restore", name).quoted,
+        f" brings deleted ones back; if they are permanently lost, {accept_hint(key)}",
     )
     text += f", {missing - allowed:,} more than accepted" if allowed else ""
     return RowFindings((files_problem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
@@ -97,6 +100,6 @@ def without_lookup(
     if is_accepted(key, accept):
         return RowFindings(accepted=(text,), notes=(note,))
     problem = files_problem(
-        FilesProblemKind.LOOKUP_FAILS, f"{text}: {error.message}", "; or ".join([*hint, accept_hint(key)])
+        FilesProblemKind.LOOKUP_FAILS, f"{text}: {error.message}", Remedy.joined("; or ", [*hint, accept_hint(key)])
     )
     return RowFindings((problem,), notes=(note,))
