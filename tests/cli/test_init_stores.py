@@ -21,7 +21,7 @@ from threefold.cli.init.run import init
 from threefold.host.init.for_database import store_trial
 from threefold.host.init.for_database.database_login import DatabaseLogin
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.store_choice import bucket_of, stores_of
+from threefold.host.init.for_database.store_choice import store_at_url, stores_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.open_store import open_store
 
@@ -149,11 +149,11 @@ def test_what_is_missing_is_named_without_a_request(run: Init, providers: Clouds
 def test_enter_gives_a_region(providers: Clouds, monkeypatch, variable: str, answers: bool, region: str) -> None:
     monkeypatch.setenv(variable, "eu-west-1")
     providers.lost = set() if answers else {f"s3.{region}.amazonaws.com"}
-    assert bucket_of("S1", URLS[0], Typist()).store.region == region
+    assert store_at_url("S1", URLS[0], Typist()).store.region == region
 
 
 def test_a_terminal_is_asked_until_azure_has_an_account() -> None:
-    assert bucket_of("S3", URLS[2], Typist("", "acme")).secrets == {"S3.key": "acme"}
+    assert store_at_url("S3", URLS[2], Typist("", "acme")).secrets == {"S3.key": "acme"}
 
 
 def test_enter_puts_only_a_private_address_at_the_site(tmp_path: Path) -> None:

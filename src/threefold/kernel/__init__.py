@@ -7,7 +7,7 @@ WAL, and majority.py says why two of three stores are enough.
 Four modules describe this build. version.py has its version, and installation.py says how it was installed.
 features.py lists the formats that earlier builds lack, and postgres_versions.py the supported versions of PostgreSQL.
 
-local_files.py names the files in a system's folder.
+local_files.py names the files in a system's folder, and store_kinds.py describes each kind of store.
 
 The packages are small tools, by subject: `crypto`, `disk`, `network`, `protocols`, `parsing`, `output`, `process` and
 `machine`.

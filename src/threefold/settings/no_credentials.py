@@ -19,11 +19,12 @@ from urllib.parse import quote
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.notes import StoreAway
+from threefold.kernel.store_kinds import Credential, kind_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
-from threefold.storage.stores.address import StoreConfig, location_of
-from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY, identity_of
+from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.environment import EXPECTED_IDENTITY, identity_of
 from threefold.storage.stores.store import Unknown
 
 UNKNOWN_BUCKET: Final = "s3://address-unknown"  # the url of a store that the log of an earlier release does not name
@@ -55,7 +56,7 @@ def _is_unset(settings: Settings, reference: str) -> bool:
 def key_variables(url: str, key_id: str | None, secret: str | None, passphrase: str | None = None) -> set[str]:
     """Return the environment variables that can hold the key of a store with these settings."""
     named = {each.removeprefix("env:") for each in (key_id, secret, passphrase) if each and each.startswith("env:")}
-    return named if secret else named.union(IDENTITY.get(url.partition(":")[0], ()))
+    return named if secret else named.union(kind_of(url).identity_variables)
 
 
 def missing_identity(config: StoreConfig) -> str:
@@ -63,10 +64,9 @@ def missing_identity(config: StoreConfig) -> str:
 
     That is so in a service that was installed with a key. An endpoint is no such sign: it can be a gateway to AWS.
     """
-    place = location_of(config)
-    if config.secret_access_key is not None or identity_of(place.scheme):
+    if config.secret_access_key is not None or identity_of(config.kind):
         return ""
-    if expected := sorted(IDENTITY[place.scheme].intersection(os.environ.get(EXPECTED_IDENTITY, "").split())):
+    if expected := sorted(config.kind.identity_variables.intersection(os.environ.get(EXPECTED_IDENTITY, "").split())):
         return f"write {' and '.join(expected)} into threefold.env, or run `threefold service install` again"
     return ""
 
@@ -75,6 +75,12 @@ def variables_of(name: str) -> tuple[str, str]:
     """The environment variables from which `threefold init` reads the key of the store with this name."""
     prefix = name.upper().replace("-", "_")
     return f"{prefix}_KEY", f"{prefix}_SECRET"
+
+
+def variable_of(name: str, credential: Credential) -> str:
+    """Return the one of `variables_of` that holds this part of the login."""
+    key, secret = variables_of(name)
+    return key if credential.variable == "KEY" else secret
 
 
 def store_argument(store: Store, *, ca_file: str = "") -> str:

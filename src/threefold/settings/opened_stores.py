@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from itertools import combinations
 
 from threefold.kernel.clock import Clock, SystemClock
@@ -104,21 +105,29 @@ def store_configs(settings: Settings) -> list[StoreConfig]:
 
 def config_of(settings: Settings, store: Store) -> StoreConfig:
     """Read the store's key, and return its configuration. Raises BadInput, Refused."""
-    return StoreConfig(
-        name=store.name,
+    return replace(
         # The system's name is part of the path, so that several CRMs can share three buckets.
-        url=f"{store.url.rstrip('/')}/{settings.system.name}",
-        endpoint=store.endpoint,
+        config_without_login(store, settings.system.name),
         access_key_id=_credential(settings, store, store.access_key_id),
         secret_access_key=_credential(settings, store, store.secret),
         key_passphrase=_credential(settings, store, store.key_passphrase),
-        host_key=store.host_key,
-        region=store.region,
         ca_file=settings.path(store.ca_file) if store.ca_file else None,
         provider=store.provider,
-        allow_http=store.allow_http,
         lock_mode=settings.locks.mode.upper(),
         as_of=settings.system.as_of,
+    )
+
+
+def config_without_login(store: Store, system: str = "") -> StoreConfig:
+    """Return what the store's own table says about reaching it, or the folder of ``system`` in it."""
+    return StoreConfig(
+        name=store.name,
+        url=f"{store.url.rstrip('/')}/{system}".rstrip("/"),
+        endpoint=store.endpoint,
+        host_key=store.host_key,
+        region=store.region,
+        ca_file=store.ca_file,
+        allow_http=store.allow_http,
     )
 
 

@@ -1,4 +1,4 @@
-"""Decides when an SFTP store gets its marker, without which it is unknown and takes no writes.
+"""Decides when a store gets its marker, if its kind needs one. Without the marker, it is unknown and takes no writes.
 
 A folder without the marker can be the mount point of a disk that has confirmed commits. So no resident process writes
 the marker. Only three commands do: `init` for a new system, `store replace` for a store that has never voted, and
@@ -19,12 +19,13 @@ from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.requests import Answer
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, classify_stores
 from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.open_store import driver_of
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unmarked
 
 
 async def mark_new_system(settings: Settings, stores: Mapping[str, ObjectStore]) -> dict[str, ThreefoldError]:
     """Mark those of the ``stores`` that need it, if the system is new. Returns the error of each that stays unknown."""
-    names = [store.name for store in settings.store if store.is_sftp and store.name in stores]
+    names = [store.name for store in settings.store if store.kind.needs_marker and store.name in stores]
     if not names:
         return {}
     answers = await answers_before_deadline(stores, lambda store: store.read(FORMAT), None, wait_for_all=True)
@@ -58,8 +59,8 @@ async def mark_new_member(
 ) -> bool:
     """Mark a store that replaces another, unless the log names it already. Returns whether it was marked now."""
     name = store.name
-    is_sftp = any(each.is_sftp and each.name == name for each in settings.store)
-    if not is_sftp or not isinstance(await store.read(FORMAT), Unmarked):
+    needs_marker = any(each.kind.needs_marker and each.name == name for each in settings.store)
+    if not needs_marker or not isinstance(await store.read(FORMAT), Unmarked):
         return False
     membership = await membership_in_log()
     if name in {*membership.stores, membership.joining, membership.leaving}:
@@ -72,7 +73,7 @@ async def declare_empty(settings: Settings, name: str) -> bool:
     configured = {store.name: store for store in settings.store}
     if name not in configured:
         raise BadInput(f"store not found: {name}", hint=f"the stores are {', '.join(configured)}")
-    if not configured[name].is_sftp:
+    if not configured[name].kind.needs_marker:
         raise BadInput(
             f"--declare-empty is for SFTP stores, and {name} is none",
             hint="create its bucket again, and it is filled: docs/howto/replace-a-store.md",
@@ -110,7 +111,5 @@ def _require_sources(settings: Settings, name: str, answers: Mapping[str, Answer
 
 
 async def _mark(settings: Settings, name: str) -> bool:
-    from threefold.storage.stores.sftp import admin  # noqa: PLC0415 - the SSH library loads slowly
-
     (store,) = (each for each in settings.store if each.name == name)
-    return await admin.declare_empty(config_of(settings, store))
+    return await driver_of(store.kind).declare_empty(config_of(settings, store))

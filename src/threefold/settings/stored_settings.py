@@ -33,6 +33,7 @@ from pydantic_settings import EnvSettingsSource
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.store_kinds import kind_of
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.toml_tables import Tables, with_keys_switched_on
@@ -92,7 +93,7 @@ def _keys(settings: Settings, url: str, key_id: str | None, secret: str | None) 
     with suppress(ValueError, TypeError, KeyError, AttributeError):  # a service account of Google
         found |= {line for line in json.loads(text)["private_key"].splitlines() if len(line) >= _MIN_KEY_ID}
     # At Azure, the id is the storage account, which is a part of the address.
-    if key_id and not url.startswith("az:") and len(text := settings.secret(key_id)) >= _MIN_KEY_ID:
+    if key_id and not kind_of(url).has_account and len(text := settings.secret(key_id)) >= _MIN_KEY_ID:
         found.add(text)
     return found
 

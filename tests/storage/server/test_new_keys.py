@@ -16,6 +16,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import LOADED_FILE
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import discard_event
+from threefold.kernel.store_kinds import S3
 from threefold.protect.files.wiring.agent_wiring import open_bucket
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys
 from threefold.settings.no_credentials import missing_identity
@@ -23,7 +24,7 @@ from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.files_section import FileSet
 from threefold.storage.stores import new_keys
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.environment import EXPECTED_IDENTITY, IDENTITY
+from threefold.storage.stores.environment import EXPECTED_IDENTITY
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import CreateResult, StreamListener, Unknown
@@ -117,7 +118,7 @@ async def test_a_key_with_fewer_rights_or_of_another_bucket_is_not_used(fault, m
 
 
 def test_only_a_service_that_has_lost_its_key_may_not_ask_for_the_machines_identity(monkeypatch):
-    for name in IDENTITY["s3"]:
+    for name in S3.identity_variables:
         monkeypatch.delenv(name, raising=False)
     at_aws = StoreConfig("S1", "s3://bucket", region="eu-central-1")
     assert not missing_identity(at_aws)

@@ -5,27 +5,27 @@ from __future__ import annotations
 import pytest
 
 from threefold.kernel.errors import BadInput
-from threefold.storage.stores.address import StoreConfig, shares_objects
-from threefold.storage.stores.sftp.sftp_address import SftpAddress, host_keys, sftp_address
+from threefold.storage.stores.address import ServerAddress, StoreConfig, server_address, shares_objects
+from threefold.storage.stores.sftp.sftp_address import host_keys
 
 
 @pytest.mark.parametrize(
     ("url", "address"),
     [
-        ("sftp://ann@NAS.example/volume1//dr/", SftpAddress("ann", "nas.example", 22, "/volume1/dr")),
-        ("sftp://ann%40firm@[::1]:23/~/my%20dr", SftpAddress("ann@firm", "::1", 23, "my dr")),
-        ("sftp://ann@nas/~", SftpAddress("ann", "nas", 22, ".")),
-        ("sftp://ann@nas", SftpAddress("ann", "nas", 22, "/")),
+        ("sftp://ann@NAS.example/volume1//dr/", ServerAddress("ann", "nas.example", 22, "/volume1/dr")),
+        ("sftp://ann%40firm@[::1]:23/~/my%20dr", ServerAddress("ann@firm", "::1", 23, "my dr")),
+        ("sftp://ann@nas/~", ServerAddress("ann", "nas", 22, ".")),
+        ("sftp://ann@nas", ServerAddress("ann", "nas", 22, "/")),
     ],
 )
-def test_a_url_is_parsed(url: str, address: SftpAddress) -> None:
-    assert sftp_address("S1", url) == address
+def test_a_url_is_parsed(url: str, address: ServerAddress) -> None:
+    assert server_address("S1", url) == address
 
 
 @pytest.mark.parametrize("rest", ["nas/dr", "a:hidden@nas/dr", "a@nas:dr", "a@nas:0/dr", "a@nas/../dr", "a@nas/%00"])
 def test_an_invalid_url_is_refused_and_not_repeated(rest: str) -> None:
     with pytest.raises(BadInput, match="the url of store S1") as refusal:
-        sftp_address("S1", f"sftp://{rest}")
+        server_address("S1", f"sftp://{rest}")
     assert "hidden" not in refusal.value.message
 
 

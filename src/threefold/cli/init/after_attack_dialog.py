@@ -123,7 +123,7 @@ def _remedies(old: Store) -> str:
     """Say how to go on if the successor of this store fails its test."""
     if_lost = f"If it is lost, add --store 'URL?name={old.name}'"
     if_filled = f"If the attacker has filled it, prune cannot help: see {ATTACK_PAGE}"
-    return f"{if_filled}\n{if_lost}" if old.is_sftp else if_lost
+    return f"{if_filled}\n{if_lost}" if old.kind.has_keeper else if_lost
 
 
 def _check_options(given: InitOptions) -> None:

@@ -242,9 +242,9 @@ def _refuse_unread(stores: Sequence[GivenStore], members: Sequence[Member], read
     read = [each.given.address for each in members if each.given and each.answers]
     unread = [each.address for each in stores if each.name not in reading.answering]
     if unread and len(read) < QUORUM:
-        has_sftp = any(each.store.is_sftp for each in stores if each.name not in reading.answering)
+        has_host_key = any(each.store.host_key for each in stores if each.name not in reading.answering)
         host_key = (
-            "If the server itself shows a new host key, write it after host_key= in --store. " if has_sftp else ""
+            "If the server itself shows a new host key, write it after host_key= in --store. " if has_host_key else ""
         )
         question = "whether it keeps, the address" if stores[0].as_of else "the address"
         raise Unavailable(

@@ -10,6 +10,7 @@ from threefold.cli.shared.options import (
     CURRENT_FOLDER,
     Options,
 )
+from threefold.kernel.store_kinds import option_forms
 
 _EXISTING: Final = "For an existing database"
 _LOST: Final = "After the loss of the site"
@@ -53,7 +54,7 @@ class InitOptions(Options, work="run:init"):
     store: Annotated[
         list[str] | None,
         typer.Option(
-            help="Three times: s3://BUCKET/PREFIX, gs://..., az://..., sftp://USER@HOST/PATH or a folder. "
+            help=f"Three times: {option_forms('a folder')}. "
             "Add keys of a store's settings as "
             "?endpoint=URL&region=NAME, and at_site=true or false for whether it would be lost with the database. "
             "The credentials are read from S1_KEY, S1_SECRET, S2_KEY and so on. For SFTP, these are the private key's "

@@ -56,7 +56,7 @@ def provider_lines(settings: Settings, outlook: StoresOutlook) -> Iterator[tuple
     unknown = []
     for store in settings.store:
         priced = outlook.plan[store.name].provider
-        is_own = store.is_sftp or store.provider.lower().partition("-")[0] == OWN
+        is_own = not store.kind.is_bucket or store.provider.lower().partition("-")[0] == OWN
         is_named = store.provider != urlsplit(store.endpoint or "").hostname
         if priced.key == OWN and not is_own and (is_named or priced.is_guessed):
             unknown.append(f'"{store.provider}" ({store.name})')
@@ -106,7 +106,7 @@ def correction_steps(settings: Settings, trial: Trial) -> Iterator[str]:
     if trial.failed:
         yield f"First: correct {together(trial.failed)} in threefold.toml or secrets/. `up` tests again."
     config = shlex.quote(str(settings.folder / local_files.SETTINGS))
-    if servers := [store.name for store in settings.store if store.is_sftp and store.name in trial.failed]:
+    if servers := [store.name for store in settings.store if store.kind.needs_marker and store.name in trial.failed]:
         yield "Then:  mark each new SFTP folder, or it counts as an unmounted disk:"
         yield from (f"       threefold store repair {name} --declare-empty -c {config}" for name in servers)
 

@@ -15,7 +15,7 @@ from threefold.kernel.output.words import plural, size, together
 from threefold.kernel.parsing.time_text import iso_milliseconds, read_moment
 from threefold.recover.attack.attack_evidence import TraceSearch, search_for_traces
 from threefold.recover.attack.attack_traces import Sign, Trace, Traces
-from threefold.storage.stores.address import StoreConfig, is_sftp
+from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.keeping import ATTACK_PAGE
 
 _NOW: Final = "now"
@@ -74,7 +74,7 @@ async def showing_traces(
         yield
         return
 
-    servers = {each.name for each in configs if is_sftp(each)}
+    servers = {each.name for each in configs if each.kind.has_keeper}
     is_destroyed = len(traces.damaged) >= min(QUORUM, len(configs)) and bool(traces.damaged & servers)
     hint = f"repeat the command with --as-of {iso_milliseconds(traces.proposed)} ({ATTACK_PAGE})"
     if is_destroyed and may_refuse:
@@ -96,7 +96,7 @@ def _warn_of_gaps(search: TraceSearch, configs: Sequence[StoreConfig], output: O
         output.warn(f"{together(search.failed)} could not be searched for the traces of an attack")
     for store in configs:
         since = search.complete_since.get(store.name)
-        if store.as_of and since and store.as_of < since and not is_sftp(store):  # a server knows, and refuses
+        if store.as_of and since and store.as_of < since and not store.kind.has_keeper:  # a server knows, and refuses
             output.warn(f"{store.name} lacks objects of that time, unless its lifecycle rule was disabled early enough")
 
 

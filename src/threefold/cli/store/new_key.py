@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import tomlkit
 
@@ -20,13 +20,11 @@ from threefold.kernel.disk.atomic_file import owner_of
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing import text_file
 from threefold.recover.before.find_systems import has_system
-from threefold.settings.no_credentials import keys_to_enter, variables_of
+from threefold.settings.no_credentials import keys_to_enter, variable_of
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.storage.stores.store import Unknown, Unmarked
-
-_PUBLIC: Final = "access_key_id"
 
 
 def complete_new_store(config: Path, settings: Settings, dialogue: Dialogue, output: Output) -> bool:
@@ -56,12 +54,12 @@ def _only_in_this_shell(config: Path, store: Store) -> dict[str, str]:
 
 def _entered(store: Store, key: str, dialogue: Dialogue) -> str:
     """Read one part of the key from the variable that `init` would read, or from the terminal. Raises BadInput."""
-    key_variable, secret_variable = variables_of(store.name)
-    variable = key_variable if key in {_PUBLIC, "private_key"} else secret_variable
-    is_file = key == "private_key" or (key == "secret_access_key" and store.url.startswith("gs:"))
+    credential = store.kind.credential(key)
+    variable = variable_of(store.name, credential)
+    is_file = credential.is_file
     title = key.replace("_", " ")
     question = f"{store.name}: {'file with the ' * is_file}{title}"
-    answer = os.environ.get(variable) or dialogue.ask(question, secret=key != _PUBLIC and not is_file)
+    answer = os.environ.get(variable) or dialogue.ask(question, secret=credential.role != "id" and not is_file)
     if not (answer := text_file.stripped(answer)):
         raise BadInput(f"the {title} of {store.name} is missing", hint=f"enter it on a terminal, or set {variable}")
     is_path = is_file and "PRIVATE KEY" not in answer
@@ -71,8 +69,10 @@ def _entered(store: Store, key: str, dialogue: Dialogue) -> str:
 async def _try(settings: Settings, store: Store, entered: Mapping[str, str]) -> None:
     """Raise Refused unless the store accepts the key, so that a mistyped one is asked for again."""
     values = {key: entered.get(key) or settings.secret(reference) for key, reference in store.references.items()}
-    secret = values.get("secret_access_key") or values.get("private_key") or values.get("password")
-    given = GivenStore(store, key_id=values.get(_PUBLIC), secret=secret, key_passphrase=values.get("key_passphrase"))
+    secret = values.get(store.kind.secret_key(values))
+    given = GivenStore(
+        store, key_id=values.get("access_key_id"), secret=secret, key_passphrase=values.get("key_passphrase")
+    )
     if store.ca_file:
         given = given.changed(ca_file=settings.path(store.ca_file))
     answer = await has_system(given.config(), settings.system.name)

@@ -14,6 +14,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.network.loopback import is_private
 from threefold.kernel.parsing.text_file import plain_blanks
 from threefold.kernel.parsing.toml_text import parse_toml
+from threefold.kernel.store_kinds import kind_of
 
 OWN: Final = "own"
 _SCHEMES: Final = {"s3": "aws-s3", "gs": "gcs", "az": "azure"}
@@ -80,9 +81,9 @@ class Prices:
         private address shows it. Raises BadInput if the table lacks the entry.
         """
         wanted = label.strip().lower()
-        is_sftp = url.startswith("sftp:")
+        is_server = not kind_of(url).is_bucket
         # A server that is rented from a cloud provider does not have the prices of its buckets.
-        if wanted in self.providers and not (is_sftp and self.providers[wanted].put):
+        if wanted in self.providers and not (is_server and self.providers[wanted].put):
             return self.providers[wanted]
         if endpoint:
             known = (each for each in self.providers.values() if any(part in endpoint for part in each.endpoints))
@@ -95,7 +96,7 @@ class Prices:
                 f"the price table has no entry for the store at {endpoint or url}",
                 hint=f"add one, or set the store's provider to one of: {', '.join(self.providers)}",
             )
-        is_own = wanted.startswith(f"{OWN}-") or is_sftp or is_private(endpoint or url)
+        is_own = wanted.startswith(f"{OWN}-") or is_server or is_private(endpoint or url)
         return replace(found, is_guessed=found.key == OWN and not is_own)
 
 

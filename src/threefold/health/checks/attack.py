@@ -100,7 +100,7 @@ def _without_locks(settings: Settings, stores: Iterable[Store], keeping: Sequenc
                 f"{NO_LOCK}/{store.name}",
                 Severity.WARNING,
                 "no retention locks",
-                _SFTP_LOCK if store.is_sftp else _LOCK_OFF,
+                _SFTP_LOCK if store.kind.has_keeper else _LOCK_OFF,
                 "these credentials can delete all objects",
                 subject=f"lock on {store.name}",
             )

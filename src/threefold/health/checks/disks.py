@@ -18,7 +18,6 @@ from threefold.kernel.output.words import size
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres.sql import read_only_session
 from threefold.settings.opened_stores import config_of
-from threefold.storage.stores.address import is_sftp
 
 OWN: Final = "own-disk"
 PRIMARY: Final = "primary-disk"
@@ -64,7 +63,8 @@ async def check_store_room(context: Context) -> list[Finding]:
         store = stores[each.id.partition("/")[2]]
         if each.is_fault and await _is_same_disk(own / local_files.STORAGE / store.name, own):
             findings.append(on_own_disk(each))
-        elif each.remedy == REMEDY and is_sftp(config := config_of(context.settings, store)):
+        elif each.remedy == REMEDY and store.kind.has_keeper:
+            config = config_of(context.settings, store)
             findings.append(await context.kept_on_servers.with_remedy(each, config, context.parts.clock))
         else:
             findings.append(each)

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.health.checks.context import Context
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.storage.stores.sftp.sftp_address import SftpAddress, sftp_address
+from threefold.storage.stores.address import ServerAddress, server_address
 from threefold.storage.stores.store import Trouble, Unknown, UnusablePath, obstacles_of
 
 KIND: Final = "store-file"
@@ -21,18 +21,18 @@ _CONSEQUENCE: Final = "the other two stores work on, but this one may not help a
 async def check_stores(context: Context) -> list[Finding]:
     """Return a finding for each SFTP store that has an obstacle, or does not answer."""
     stores = context.parts.stores
-    urls = {each.name: each.url for each in context.settings.store if each.is_sftp and each.name in stores}
+    urls = {each.name: each.url for each in context.settings.store if not each.kind.is_bucket and each.name in stores}
     answers = await asyncio.gather(*(obstacles_of(stores[name]) for name in urls))
     findings = []
     for (name, url), found in zip(urls.items(), answers, strict=True):
         if isinstance(found, Unknown):
             findings.append(Finding(f"{KIND}/{name}", Severity.UNKNOWN, ""))
         elif found:
-            findings.append(obstacle_finding(name, sftp_address(name, url), found))
+            findings.append(obstacle_finding(name, server_address(name, url), found))
     return findings
 
 
-def obstacle_finding(store: str, address: SftpAddress, obstacles: Sequence[UnusablePath]) -> Finding:
+def obstacle_finding(store: str, address: ServerAddress, obstacles: Sequence[UnusablePath]) -> Finding:
     """Name a store's first obstacle. The remedy deletes nothing, and repairs wrong rights of all files at once."""
     first = obstacles[0]
     path = _for_shell(first.path, address)
@@ -50,7 +50,7 @@ def obstacle_finding(store: str, address: SftpAddress, obstacles: Sequence[Unusa
     return Finding(f"{KIND}/{store}", Severity.WARNING, cause, remedy, _CONSEQUENCE, subject=f"store {store}")
 
 
-def _for_shell(path: str, address: SftpAddress) -> str:
+def _for_shell(path: str, address: ServerAddress) -> str:
     """Quote a path of the server. What a terminal would change is written as the shell's escapes."""
     home = "" if path.startswith("/") else f"~{address.user}/"
     if path.isprintable() and "`" not in path:

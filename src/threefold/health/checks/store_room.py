@@ -16,7 +16,7 @@ from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import size
 from threefold.storage.room import INODES_HINT, Room
-from threefold.storage.stores.address import StoreConfig, is_sftp, location_of
+from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.keeping import DEFAULT_PERIOD, Keeping
 from threefold.storage.stores.keeping_probe import keeping_of
@@ -62,7 +62,7 @@ def remedy_of_keeping(config: StoreConfig, keeping: Keeping) -> str:
     """Say how a store gets room if it keeps deleted objects, so that a prune gives it none."""
     counted = keeping.kept_bytes
     kept = "what is deleted" if counted is None else f"at least {size(counted)} of deleted objects"
-    if not is_sftp(config):
+    if not config.kind.has_keeper:
         return f"it keeps {kept}, so a prune frees no room now: raise its quota, or enlarge its disk"
     user = location_of(config).bucket
     half = (keeping.period or DEFAULT_PERIOD) / 2

@@ -252,7 +252,7 @@ def _place(store: Store) -> str:
     """The failure domain of a store: its server's host, or else its provider and region."""
     if store.host and is_loopback(store.host):
         return _THIS_MACHINE
-    provider = store.provider or {"gs": "google", "az": "azure"}.get(store.url.partition(":")[0], "aws")
+    provider = store.provider or store.kind.provider
     return store.host or " ".join(filter(None, (provider, store.region)))
 
 

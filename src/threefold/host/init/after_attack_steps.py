@@ -18,7 +18,7 @@ def steps_after_attack(settings: Settings, superuser: str) -> list[str]:
     steps = []
     hosts_by_command: dict[str, list[str]] = {}
     for store in settings.store:
-        if store.is_sftp:
+        if store.kind.has_keeper:
             hosts_by_command.setdefault(replace_key_command(store), []).append(store.host)
     if hosts_by_command:
         make_key = "ssh-keygen -q -t ed25519 -N '' -C threefold -f new-store-key"
@@ -27,7 +27,7 @@ def steps_after_attack(settings: Settings, superuser: str) -> list[str]:
         steps.append(f"{command}   # replace the stolen key on {together(list(dict.fromkeys(hosts)))}")
 
     remark = "make a folder with new keys"
-    if buckets := [store.name for store in settings.store if not (store.is_sftp or store.is_served_here)]:
+    if buckets := [store.name for store in settings.store if not (store.kind.has_keeper or store.is_served_here)]:
         remark = f"replace the key of {together(buckets)} at its provider, then {remark}"
     old = settings.folder.absolute()
     new = _next_folder(old)

@@ -171,7 +171,7 @@ async def require_revoked(old: Settings, new: Settings, renewed: Collection[str]
 
 def _revocation(old: Settings, store: Store, new: Settings) -> str:
     """Say how the old key of a store is revoked."""
-    if not store.is_sftp:
+    if not store.kind.has_keeper:
         return f"  {store.name}: delete the access key of {store.address} at the provider"
     if store.password:
         return f"  {store.name}: change the user's password on {store.host}"

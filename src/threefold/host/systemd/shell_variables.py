@@ -30,14 +30,14 @@ from threefold.kernel.disk.variables_file import without_variables
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import package_folder
 from threefold.kernel.output.user_shell import SYSTEM_PATH
+from threefold.kernel.store_kinds import FILE_VARIABLES, STORE_KINDS
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.environment import GOOGLE_KEY_FILES, IDENTITY
 
 _OF_CONNECTIONS: Final = re.compile(
     r"(?i:(https?|all|no)_proxy)|SSL_CERT_(FILE|DIR)"
     r"|PG(HOST|HOSTADDR|PORT|DATABASE|USER|PASSFILE|SERVICE|SERVICEFILE|SYSCONFDIR|CHANNELBINDING|SSL[A-Z]+)"
 )
-_NAMES_A_FILE: Final = re.compile("|".join([r"\w+(FILE|DIR)|PGSSL(ROOTCERT|CERT|KEY|CRL)", *GOOGLE_KEY_FILES]))
+_NAMES_A_FILE: Final = re.compile("|".join([r"\w+(FILE|DIR)|PGSSL(ROOTCERT|CERT|KEY|CRL)", *FILE_VARIABLES]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +58,8 @@ def missing_variables(folder: Path) -> dict[str, str]:
     wanted = _needed(read_folder(folder, overrides), shell) | overrides
     if shell.is_of_up:
         return {name: value for name, value in wanted.items() if kept.get(name) != value}
-    settled = set(kept).union(*(names for names in IDENTITY.values() if not names.isdisjoint(kept)))  # mix no two keys
+    identities = [kind.identity_variables for kind in STORE_KINDS.values()]
+    settled = set(kept).union(*(names for names in identities if not names.isdisjoint(kept)))  # mix no two keys
     return {name: value for name, value in wanted.items() if name not in settled}
 
 

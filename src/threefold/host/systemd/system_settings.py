@@ -9,15 +9,14 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
-from urllib.parse import urlsplit
 
 from threefold.kernel import local_files
 from threefold.kernel.disk.variables_file import LOADED_FILE, read_variables, usable_variables
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.store_kinds import kind_of
 from threefold.settings.master_keys import PASSPHRASE, SHARE_FILES
 from threefold.settings.sections.sections import CrmSettings, Settings, load, load_crm
 from threefold.settings.sections.system_files import is_crm_only, load_system
-from threefold.storage.stores.environment import IDENTITY
 
 VARIABLES_FILE: Final = "THREEFOLD_VARIABLES_FILE"
 
@@ -62,7 +61,7 @@ class SystemSettings:
             return {}
         urls = {each.name: each.url for each in self.settings.store if not each.secret}
         urls |= {each.name: each.path for each in self.settings.files if each.is_bucket and not each.secret_access_key}
-        return {name: IDENTITY[urlsplit(url).scheme] for name, url in urls.items()}
+        return {name: kind_of(url).identity_variables for name, url in urls.items()}
 
     def path(self, path: Path) -> Path:
         """The absolute form of a path in the settings. Raises BadInput."""

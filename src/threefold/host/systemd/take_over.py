@@ -98,7 +98,8 @@ async def await_firewalls(
     folder: Path, role: connection_policy.CallerRole = connection_policy.CallerRole.COMMAND
 ) -> None:
     """Wait until the firewalls of the SFTP stores leave room for a process in that role; by default for a trial."""
-    await await_room({store.name: store.url for store in Home.at(folder).settings.store if store.is_sftp}, role)
+    stores = Home.at(folder).settings.store
+    await await_room({store.name: store.url for store in stores if not store.kind.is_bucket}, role)
 
 
 async def start_services(plan: Installation, of_up: Path | None, clock: Clock, note: Callable[[str], None]) -> None:

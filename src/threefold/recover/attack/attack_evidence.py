@@ -18,7 +18,7 @@ from threefold.recover.attack.unhide.signs import LAST_RUN, POSITION_BYTES, posi
 from threefold.recover.attack.unhide.version_rules import contents
 from threefold.recover.before.find_systems import NAME
 from threefold.storage.quorum import object_keys
-from threefold.storage.stores.address import StoreConfig, is_sftp
+from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
 from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.open_store import await_turns
@@ -55,7 +55,7 @@ class _Source:
 
     @classmethod
     def of(cls, config: StoreConfig) -> _Source:
-        if not is_sftp(config):
+        if not config.kind.has_keeper:
             return cls(BucketVersions(config, retries=False))
         from threefold.storage.stores.sftp.kept import KeptVersions  # noqa: PLC0415 (asyncssh is slow to import)
 
@@ -174,7 +174,7 @@ async def kept_systems(roots: Sequence[StoreConfig], name: str | None) -> set[st
     """Return the systems that are or were below these addresses, in stores that keep. ``name`` is the wanted one."""
 
     async def names_below(root: StoreConfig) -> list[str]:
-        if not is_sftp(root):
+        if not root.kind.has_keeper:
             return await systems_in(root, retries=False, only=name)
         from threefold.storage.stores.sftp.admin import stores_below  # noqa: PLC0415 (asyncssh is slow to import)
         from threefold.storage.stores.sftp.kept import keeping_of_server  # noqa: PLC0415

@@ -14,7 +14,6 @@ from typing import Final
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage.quorum import object_keys
-from threefold.storage.stores.address import is_sftp
 from threefold.storage.stores.open_store import StoreConfig, await_turns, location_of, open_store
 from threefold.storage.stores.store import ObjectStore, Page, Unknown, Unmarked
 
@@ -140,7 +139,7 @@ async def has_system(config: StoreConfig, name: str) -> bool | Unknown:
 async def systems_elsewhere(configs: Sequence[StoreConfig]) -> list[str]:
     """Describe the systems in the whole buckets, for a user who has given a wrong prefix."""
     found: dict[str, None] = {}
-    for config in (each for each in configs if not is_sftp(each)):
+    for config in (each for each in configs if each.kind.is_bucket):
         place = location_of(config)
         bucket = f"{place.scheme}://{place.bucket}"
         with suppress(ThreefoldError):
@@ -153,7 +152,7 @@ async def systems_elsewhere(configs: Sequence[StoreConfig]) -> list[str]:
 
 async def systems_below(configs: Sequence[StoreConfig], name: str) -> list[str]:
     """Return the deeper prefixes in the buckets that have a system of this name, as `init --after-attack` makes it."""
-    buckets = [each for each in configs if not is_sftp(each)]
+    buckets = [each for each in configs if each.kind.is_bucket]
     searches = zip(buckets, await asyncio.gather(*map(search_store, buckets)), strict=True)
     urls = (f"{each.url.rstrip('/')}/{path}" for each, found in searches for path in found.paths if "/" in path)
     return [url.removesuffix(f"/{name}") for url in urls if url.endswith(f"/{name}") and url.isprintable()]

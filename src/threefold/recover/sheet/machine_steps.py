@@ -109,7 +109,7 @@ def _of_compose(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
             _data_volume(service, facts),
             MachineNeed(f"In the service `threefold`: `--admin {facts.superuser}`, with its password in PGPASSWORD"),
         ]
-    if any(store.private_key or (store.secret and store.url.startswith("gs:")) for store in settings.store):
+    if any(store.kind.credential(key).is_file for store in settings.store for key in store.references):
         needs.append(_KEY_FILES)
     return needs
 

@@ -26,7 +26,7 @@ from threefold.settings.sections.store_section import Store, has_private_address
 
 _OWN_FILE: Final = "own.pem"
 _CHECKSUM_DIGITS: Final = 16
-_AZURE_ACCOUNT: Final = re.compile(r"[a-z0-9]{3,24}")
+_ACCOUNT: Final = re.compile(r"[a-z0-9]{3,24}")
 
 BEGIN: Final = "-----BEGIN CERTIFICATE-----"
 MAX_PRINTED: Final = 4  # certificates of one file; a system's bundle would fill fifty pages
@@ -131,7 +131,7 @@ def described(settings: Settings, store: Store) -> SheetStore:
     if disk := disk_of(settings, store):
         return SheetStore(store.name, str(disk), "a disk of the protected machine; it needs no key", has_key=False)
     notes = [login_of(settings, store)]
-    if store.is_sftp:
+    if store.host_key:
         return SheetStore(store.name, store.url, f"{notes[0]}; host key {store.host_key}", has_key=True)
     if _relies_on_machine(store) and has_private_address(store) and not certificate_file(store):
         notes.append("its certificate authority, if that is your own")
@@ -142,28 +142,19 @@ def described(settings: Settings, store: Store) -> SheetStore:
 def login_of(settings: Settings, store: Store) -> str:
     """Say which secret opens a store, with the variables that can hold it."""
     key, secret = variables_of(store.name)
-    if store.password:
-        return f"the user's password ({secret})"
-    if store.private_key:
-        passphrase = f" and its passphrase ({secret})" if store.key_passphrase else ""
-        return f"the file of the user's private key ({key}){passphrase}"
-    identity = "an identity that the new machine can use"
-    if store.url.startswith("az:"):
-        proof = f"its key ({secret})" if store.secret else identity
-        return f"the storage account {_azure_account(settings, store)}({key}), and {proof}"
-    if not store.secret:
-        return identity
-    if store.url.startswith("gs:"):
-        return f"the JSON key of its service account ({secret})"
-    return f"its access key ({key}, {secret})"
+    parts = [each.on_sheet for each in store.kind.credentials if each.on_sheet and each.key in store.references]
+    proof = " and ".join(parts).format(key=key, secret=secret) or "an identity that the new machine can use"
+    if store.kind.has_account:
+        return f"the storage account {_account(settings, store)}({key}), and {proof}"
+    return proof
 
 
-def _azure_account(settings: Settings, store: Store) -> str:
+def _account(settings: Settings, store: Store) -> str:
     """Return the account's name with a blank after it, or "". It is a part of the address, and no secret."""
     if lacks_credentials(settings, store):
         return ""
     with suppress(ThreefoldError):
-        if store.access_key_id and _AZURE_ACCOUNT.fullmatch(name := settings.secret(store.access_key_id)):
+        if store.access_key_id and _ACCOUNT.fullmatch(name := settings.secret(store.access_key_id)):
             return f"{name} "
     return ""
 

@@ -109,7 +109,7 @@ def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
         desk=settings.desk.url or "",
         attack=survival.text if survival else "",
         survives_attack=survival.survives if survival else None,
-        has_servers=any(store.is_sftp for store in settings.store),
+        has_servers=any(store.kind.has_keeper for store in settings.store),
     )
 
 

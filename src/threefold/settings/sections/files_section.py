@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, model_validator
 
+from threefold.kernel.store_kinds import BUCKET_SCHEMES, kind_of
 from threefold.settings.sections.values import Address, Duration, Label, Name, Reference, Section, clean
 
 _BUCKET_KEYS = ("endpoint", "region", "access_key_id", "secret_access_key", "ca_file", "allow_http")
@@ -91,7 +92,7 @@ class FileSet(Section):
 
     @property
     def is_bucket(self) -> bool:
-        return self.path.startswith(("s3://", "gs://", "az://"))
+        return self.path.startswith(tuple(f"{scheme}://" for scheme in BUCKET_SCHEMES))
 
     @model_validator(mode="after")
     def _query_has_database(self) -> FileSet:
@@ -121,7 +122,9 @@ class FileSet(Section):
                 raise ValueError("`path` has an unknown scheme; write a folder, or s3://, gs:// or az://BUCKET/PREFIX")
             if given := [key for key in _BUCKET_KEYS if getattr(self, key)]:
                 raise ValueError(f"`{given[0]}` needs a bucket as `path`: s3://, gs:// or az://BUCKET/PREFIX")
-        elif (self.access_key_id is None) != (self.secret_access_key is None) and not self.path.startswith("gs:"):
+        elif (self.access_key_id is None) != (self.secret_access_key is None) and len(
+            kind_of(self.path).credentials
+        ) > 1:
             raise ValueError("access_key_id and secret_access_key are required together")
         return self
 

@@ -405,7 +405,7 @@ class Settings(_File):
     @model_validator(mode="after")
     def _lockable(self) -> Settings:
         for store in self.store:
-            if store.name in self.locked_stores and (not store.url.startswith("s3:") or store.access_key_id is None):
+            if store.name in self.locked_stores and (not store.kind.speaks_s3 or store.access_key_id is None):
                 raise ValueError(
                     f"store {store.name} cannot lock objects: that needs an s3:// url with access_key_id and "
                     "secret_access_key; set lock = false for it, and see docs/howto/survive-an-attack.md"
@@ -431,7 +431,7 @@ class Settings(_File):
     @property
     def locked_stores(self) -> tuple[str, ...]:
         """The names of the stores that have retention locks."""
-        lockable = (store.name for store in self.store if store.lock and not store.is_sftp)
+        lockable = (store.name for store in self.store if store.lock and store.kind.is_bucket)
         return tuple(lockable) if self.locks.period else ()
 
     @property
@@ -490,7 +490,7 @@ class Settings(_File):
                 "fewer than two stores have retention locks: an object that a locked store does not have yet has no "
                 "lock"
             )
-        domains = {(s.provider or (s.host if s.is_sftp else ""), s.region) for s in self.store}
+        domains = {(s.provider or ("" if s.kind.is_bucket else s.host), s.region) for s in self.store}
         if len(domains) > 1 or ("failure-domains" in self.system.accept and not also_accepted):
             return found
         provider, region = domains.pop()

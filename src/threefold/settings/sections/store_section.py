@@ -10,19 +10,11 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BeforeValidator, Field, ValidationError, model_validator
 
 from threefold.kernel.network.loopback import is_private
+from threefold.kernel.store_kinds import CREDENTIALS, STORE_KINDS, StoreKind, kind_of
 from threefold.settings.sections.values import Address, Label, Reference, Section, clean, is_place
 
 # The keys that refer to a secret, and the ending of the file in which `threefold init` keeps each.
-SECRET_FILES: Final = {
-    "access_key_id": "key",
-    "secret_access_key": "secret",
-    "private_key": "secret",
-    "key_passphrase": "passphrase",
-    "password": "secret",
-}
-SHOW_HOST_KEYS: Final = "cat /etc/ssh/ssh_host_*_key.pub | ssh-keygen -lf -"
-_ONLY_SFTP: Final = ("host_key", "private_key", "key_passphrase", "password")
-_ONLY_BUCKETS: Final = ("endpoint", "access_key_id", "secret_access_key", "ca_file", "allow_http", "folder")
+SECRET_FILES: Final = {key: each.file_ending for key, each in CREDENTIALS.items()}
 
 
 class Store(Section):
@@ -100,13 +92,13 @@ class Store(Section):
         return True if self.at_site is None and self.is_served_here else self.at_site
 
     @property
-    def is_sftp(self) -> bool:
-        return self.url.lower().startswith("sftp:")
+    def kind(self) -> StoreKind:
+        return kind_of(self.url)
 
     @property
     def host(self) -> str:
         """Return the name or address of the store's server; "" for a provider's own endpoint."""
-        return urlsplit(self.url if self.is_sftp else self.endpoint or "").hostname or ""
+        return urlsplit((self.endpoint or "") if self.kind.is_bucket else self.url).hostname or ""
 
     @property
     def address(self) -> str:
@@ -117,7 +109,7 @@ class Store(Section):
     @property
     def secret(self) -> str | None:
         """Return the reference to the secret that opens the store; None for the machine's own identity."""
-        return self.secret_access_key or self.private_key or self.password
+        return self.references.get(self.kind.secret_key(self.references))
 
     @property
     def references(self) -> dict[str, str]:
@@ -126,31 +118,16 @@ class Store(Section):
 
     @model_validator(mode="after")
     def _keys_of_its_kind(self) -> Store:
-        for key in _ONLY_BUCKETS if self.is_sftp else _ONLY_SFTP:
-            if getattr(self, key) and self.is_sftp:
-                raise ValueError(f"`{key}` is for a bucket; an sftp:// url takes host_key, and private_key or password")
-            if getattr(self, key):
-                raise ValueError(f"`{key}` needs an sftp:// url")
-        return self
-
-    @model_validator(mode="after")
-    def _whole_login(self) -> Store:
-        if not self.is_sftp:
-            return self
-        if (self.private_key is None) == (self.password is None):
-            raise ValueError("an sftp:// url needs either private_key or password")
-        if self.key_passphrase and not self.private_key:
-            raise ValueError("key_passphrase needs private_key")
-        if not self.host_key:
-            raise ValueError(f'an sftp:// url needs host_key = "SHA256:..."; the server shows it: {SHOW_HOST_KEYS}')
-        return self
-
-    @model_validator(mode="after")
-    def _whole_credentials(self) -> Store:
-        both = (self.access_key_id is None) == (self.secret_access_key is None)
-        only_account = self.url.startswith("az:") and self.secret_access_key is None  # for a managed identity
-        if not both and not only_account and not self.url.startswith("gs:"):
-            raise ValueError("access_key_id and secret_access_key are required together")
+        kind = self.kind
+        schemes: dict[str, str] = {}  # for each key, the first kind that takes it
+        for other in STORE_KINDS.values():
+            schemes |= {key: other.scheme for key in other.keys if key not in schemes}
+        given = [key for key in schemes if getattr(self, key)]
+        for key in given:
+            if key not in kind.keys:
+                raise ValueError(kind.foreign_key.format(key=key, scheme=schemes[key]))
+        if problem := kind.login_problem(given):
+            raise ValueError(problem)
         return self
 
 
@@ -162,7 +139,7 @@ def problem_in(error: ValidationError) -> str:
 
 def has_private_address(store: Store) -> bool:
     """Return whether the store's server is this machine, or one in a private network."""
-    if store.endpoint is None and store.url.startswith(("s3:", "gs:", "az:")):
+    if store.endpoint is None and store.kind.is_bucket:
         return False  # the url names a bucket, and no host
     return is_private(store.endpoint or store.url)
 

@@ -15,8 +15,8 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Fie
 from threefold.kernel.parsing.durations import duration as duration  # noqa: PLC0414 - users of the settings import it here
 from threefold.kernel.parsing.text_file import plain_blanks, stripped
 from threefold.kernel.report import log_event
+from threefold.kernel.store_kinds import kind_of, url_forms
 
-_SCHEMES = ("s3", "gs", "az", "sftp")
 _MIN_WAIT: Final = timedelta(seconds=5)
 _QUOTES: Final = ('""', "''", "\u201c\u201d", "\u201e\u201c", "\u2018\u2019", "\u201d\u201d")
 
@@ -84,14 +84,11 @@ def is_host_and_port(text: str) -> str:
 
 
 def is_place(text: str) -> str:
-    if re.match(r"sftp://([^/@\[]*:.*|[^/]*:[^/]*)@", text):
+    if not kind_of(text).is_bucket and re.match(r"\w+://([^/@\[]*:.*|[^/]*:[^/]*)@", text):
         raise ValueError('the url contains a password; give it by reference instead: password = "file:PATH"')
     parts = urlsplit(text)
-    if parts.scheme not in _SCHEMES or not parts.netloc:
-        raise ValueError(
-            "not a store's URL; write s3://bucket/prefix, gs://bucket/prefix, az://container/prefix or "
-            "sftp://user@host/path"
-        )
+    if not (kind_of(text).scheme and parts.netloc):
+        raise ValueError(f"not a store's URL; write {url_forms()}")
     return text
 
 

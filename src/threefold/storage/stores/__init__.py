@@ -3,7 +3,7 @@
 Begin with store.py, which defines the interface and its answers, of which "unknown" is one. open_store.py opens a store
 from its settings (address.py), with clients that clients.py creates. The result is the `RemoteStore` of remote.py,
 which chooses a client for each request. failures.py decides which errors are definite answers, and has the advice for
-the user. A new kind of store begins in these files. The package sftp has the whole client for SFTP.
+the user. kernel/store_kinds.py describes each kind of store. The package sftp has the whole client for SFTP.
 
 A commit waits for the creates of storage/quorum/log_writer.py. They go to Threefold's own storage server through
 frame_stream.py, and otherwise through remote.py. On S3 with fixed credentials, remote.py sends small creates with

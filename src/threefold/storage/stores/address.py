@@ -11,24 +11,24 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path, PurePosixPath
-from urllib.parse import SplitResult, urlsplit
+from urllib.parse import SplitResult, unquote, urlsplit
 
 from threefold.kernel.errors import BadInput
+from threefold.kernel.store_kinds import BUCKET_SCHEMES, StoreKind, kind_of, url_forms
 from threefold.storage.stores.environment import uses_proxy
-from threefold.storage.stores.sftp.sftp_address import sftp_address
 
 PORTS = {"https": 443, "http": 80}
-_URL_HINT = (
-    "the url of a store has the form s3://bucket/prefix, gs://bucket/prefix, az://container/prefix "
-    "or sftp://user@host/path"
-)
+_URL_HINT = f"the url of a store has the form {url_forms()}"
 _BUCKET = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,221}")
 _PREFIX = re.compile(r"[A-Za-z0-9_][A-Za-z0-9._=-]*(/[A-Za-z0-9_][A-Za-z0-9._=-]*)*")
 
 
 @dataclass(frozen=True, slots=True)
 class StoreConfig:
-    """One ``[[store]]`` of the settings, with references to secrets already resolved."""
+    """One ``[[store]]`` of the settings, with references to secrets already resolved.
+
+    ``secret_access_key`` is the secret that opens the store, whichever key of the settings refers to it.
+    """
 
     name: str  # S1, S2, S3
     url: str
@@ -49,6 +49,10 @@ class StoreConfig:
     key_passphrase: str | None = field(default=None, repr=False)
     host_key: str = ""  # by which the server is recognised, such as "ssh-ed25519 SHA256:..."
 
+    @property
+    def kind(self) -> StoreKind:
+        return kind_of(self.url)
+
 
 @dataclass(frozen=True, slots=True)
 class StoreLocation:
@@ -56,8 +60,18 @@ class StoreLocation:
 
     scheme: str
     host: str  # with port; without an endpoint in the settings, the scheme stands for the provider
-    bucket: str  # for SFTP the user, because each user may see other folders under one path
+    bucket: str  # on a server the user, because each user may see other folders under one path
     prefix: str
+
+
+@dataclass(frozen=True, slots=True)
+class ServerAddress:
+    """The url of a folder on a server. ``folder`` is absolute, or relative to the user's home, which itself is "."."""
+
+    user: str
+    host: str
+    port: int
+    folder: str
 
 
 def location_of(config: StoreConfig) -> StoreLocation:
@@ -66,9 +80,9 @@ def location_of(config: StoreConfig) -> StoreLocation:
     Raises BadInput if either is invalid. The message does not repeat the url, which may contain a password.
     """
     url = split(config, "url", config.url)
-    if is_sftp(config):
-        return _sftp_location(config)
-    if url.scheme not in {"s3", "gs", "az"}:
+    if not config.kind.is_bucket:
+        return _server_location(config)
+    if url.scheme not in BUCKET_SCHEMES:
         raise BadInput(f"the url of store {config.name} has an unknown scheme", hint=_URL_HINT)
     if url.query or url.fragment or "@" in url.netloc or ":" in url.netloc:
         raise BadInput(
@@ -81,17 +95,35 @@ def location_of(config: StoreConfig) -> StoreLocation:
     return StoreLocation(url.scheme, _host(config, url.scheme), url.netloc, prefix)
 
 
-def is_sftp(config: StoreConfig) -> bool:
-    """Return whether the store is a folder on an SFTP server."""
-    return config.url.strip().lower().startswith("sftp:")
+def server_address(name: str, url: str) -> ServerAddress:
+    """Parse the url of a folder on a server. Raises BadInput without repeating the url, which may have a password."""
+    kind = kind_of(url)
+    start = f"{kind.scheme}://user@host"
+    hint = f"it has the form {start}/path, {start}:2222/path or {start}/~/below/home"
+    try:
+        parts = urlsplit(url.strip())
+        port = kind.port if parts.port is None else parts.port
+    except ValueError:
+        raise BadInput(f"the url of store {name} has an invalid host or port", hint=hint) from None
+    if parts.password is not None:
+        raise BadInput(f"the url of store {name} contains a password", hint="remove it: a url is shown and stored")
+    if not (parts.username and parts.hostname and port):
+        raise BadInput(f"the url of store {name} needs a user and a host", hint=hint)
+    path = unquote(parts.path)
+    names = [each for each in path.split("/") if each not in {"", "."}]
+    if parts.query or parts.fragment or ".." in names or not path.isprintable():
+        raise BadInput(f"the url of store {name} has an invalid path", hint=hint)
+    is_below_home = names[:1] == ["~"]
+    folder = "/".join(names[1:]) if is_below_home else "/" + "/".join(names)
+    return ServerAddress(unquote(parts.username), parts.hostname, port, folder or ".")
 
 
-def _sftp_location(config: StoreConfig) -> StoreLocation:
-    """Return the location of an SFTP store. The prefix of a folder below the user's home begins with "~"."""
-    address = sftp_address(config.name, config.url)
+def _server_location(config: StoreConfig) -> StoreLocation:
+    """Return the location of a folder on a server. The prefix of one below the user's home begins with "~"."""
+    address = server_address(config.name, config.url)
     host = "loopback" if is_loopback(address.host) else address.host.rstrip(".")
     prefix = str(PurePosixPath("~", address.folder)).strip("/")
-    return StoreLocation("sftp", f"{host}:{address.port}", address.user, prefix)
+    return StoreLocation(config.kind.scheme, f"{host}:{address.port}", address.user, prefix)
 
 
 def shares_objects(a: StoreConfig, b: StoreConfig) -> bool:
@@ -113,8 +145,9 @@ def region_of(config: StoreConfig) -> str:
 
 
 def endpoint_of(config: StoreConfig) -> str:
-    """Return the address of an S3 store: the configured endpoint, or that of AWS in the store's region."""
-    return config.endpoint or f"https://s3.{region_of(config)}.amazonaws.com"
+    """Return the address of a bucket's server: the configured endpoint, or that of its provider."""
+    usual_host = config.kind.usual_host.format(region=region_of(config), account=config.access_key_id)
+    return config.endpoint or f"https://{usual_host}"
 
 
 def asks_through_proxy(config: StoreConfig) -> bool:
@@ -122,7 +155,7 @@ def asks_through_proxy(config: StoreConfig) -> bool:
 
     A loopback address is never reached through a proxy, because the proxy would connect to its own machine.
     """
-    if config.endpoint is None and not config.url.startswith("s3:"):
+    if config.endpoint is None and not config.kind.speaks_s3:
         return True  # the client library decides for each address of the provider
     url = split(config, "endpoint", endpoint_of(config))
     return not is_loopback(url.hostname or "") and uses_proxy(url.scheme, url.netloc)
@@ -151,7 +184,7 @@ def _host(config: StoreConfig, scheme: str) -> str:
     For example, ``localhost:9101`` and ``127.0.0.1:9101`` both become ``loopback:9101``. For Azure, the name includes
     the storage account. Raises BadInput for an invalid endpoint.
     """
-    account = f"{config.access_key_id}." if scheme == "az" else ""
+    account = f"{config.access_key_id}." if config.kind.has_account else ""
     if config.endpoint is None:
         return f"{account}{scheme}"
     url = split(config, "endpoint", config.endpoint)
@@ -165,7 +198,7 @@ def _host(config: StoreConfig, scheme: str) -> str:
             f"the endpoint of store {config.name} is not a valid address",
             hint='it has the form "https://s1.example:9101"',
         )
-    if scheme == "s3" and re.search(r"\.amazonaws\.com(\.cn)?$", host):
+    if config.kind.speaks_s3 and re.search(r"\.amazonaws\.com(\.cn)?$", host):
         return scheme  # bucket names are unique across all AWS regions
     return f"{account}{'loopback' if is_loopback(host) else host}:{port}"
 

@@ -36,12 +36,6 @@ _FINAL_STATUSES: Final = frozenset({301, 302, 307, 308, 400, 401, 403, 404, 405,
 _UNREADABLE: Final = frozenset(
     {"NoSuchVersion", "NoSuchKey", "InvalidObjectState", "InvalidRequest", "InvalidArgument"}
 )
-_NO_LOCKS: Final = "Threefold sets no locks at {}; its soft delete may have kept deleted objects (docs/howto/stores/{})"
-_OTHER_PROVIDERS: Final = {
-    "gs": _NO_LOCKS.format("Google", "google.md"),
-    "az": _NO_LOCKS.format("Azure", "azure.md"),
-    "sftp": "an SFTP server hides nothing; what threefold-sftp keeps is read with --as-of",
-}
 
 
 class NoVersions(Unavailable, kind="Unavailable"):
@@ -101,8 +95,8 @@ class BucketVersions:
         signed request.
         """
         place = location_of(config)
-        if place.scheme in _OTHER_PROVIDERS:
-            raise NoVersions(_OTHER_PROVIDERS[place.scheme])
+        if not config.kind.speaks_s3:
+            raise NoVersions(config.kind.no_versions)
         client = signed_requests(config, place)
         if client is None or not config.secret_access_key:
             raise Unavailable(

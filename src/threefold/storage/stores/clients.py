@@ -38,7 +38,7 @@ from threefold.storage.stores.address import (
     region_of,
 )
 from threefold.storage.stores.connecting.lookup_timer import LookupTimer
-from threefold.storage.stores.environment import IDENTITY, identity_of, provider_variables
+from threefold.storage.stores.environment import identity_of, provider_variables
 from threefold.storage.stores.http_pool import MAX_IDLE_S, ConnectionPool
 from threefold.storage.stores.remote import Clients
 from threefold.storage.stores.s3_bulk import S3BulkCreates
@@ -138,10 +138,10 @@ def _once(key: Hashable, create: Callable[[], T]) -> T:
 def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     """Create the network clients of a store, without connecting. Raises BadInput for invalid settings."""
     settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
-    identity = identity_of(place.scheme) if config.secret_access_key is None else ()
+    identity = identity_of(config.kind) if config.secret_access_key is None else ()
     client = _once((settings, identity, _certificates(config)), partial(provider_client, config, place))
     arguments = _direct_arguments(config, place)
-    lookups = LookupTimer(_host(config, place))
+    lookups = LookupTimer(_host(config))
     if arguments is None:
         return Clients(client, peer=Peer(_ports(config)), lookups=lookups)
     clock, endpoint, tls = SystemClock(), arguments["endpoint"], arguments.pop("tls")
@@ -151,15 +151,10 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head), lookups=lookups)
 
 
-def _host(config: StoreConfig, place: StoreLocation) -> str:
+def _host(config: StoreConfig) -> str:
     """Return the host that obstore looks up for this store. It is empty if a proxy may do that."""
-    usual = {"gs": "storage.googleapis.com", "az": f"{config.access_key_id}.blob.core.windows.net"}
     with suppress(ValueError):  # obstore reports an invalid endpoint
-        host = (
-            usual[place.scheme]
-            if place.scheme in usual and not config.endpoint
-            else urlsplit(endpoint_of(config)).hostname
-        )
+        host = urlsplit(endpoint_of(config)).hostname
         if host and not (asks_through_proxy(config) and getproxies()):
             return host
     return ""
@@ -195,12 +190,12 @@ def connection_pool(endpoint: str, tls: ssl.SSLContext | None) -> ConnectionPool
 
 def provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:
     """Create obstore's client for the store's whole bucket. Raises BadInput for invalid settings."""
-    identity = IDENTITY[place.scheme] if config.secret_access_key is None else frozenset[str]()
+    identity = config.kind.identity_variables if config.secret_access_key is None else frozenset[str]()
     try:
         with provider_variables(identity, proxies=asks_through_proxy(config)):
             return _CLIENTS[place.scheme](config, place)
     except (BaseError, ValueError):  # the error text may contain a key, so it is not passed on
-        raise (place.scheme == "gs" and unusable_google_credentials(config)) or BadInput(
+        raise BadInput(
             f"invalid settings for store {config.name}",
             hint="check access_key_id, secret_access_key and endpoint, and that ca_file contains PEM certificates",
         ) from None
@@ -211,7 +206,7 @@ def _direct_arguments(config: StoreConfig, place: StoreLocation) -> dict[str, An
 
     Direct connections need S3 with fixed credentials, and no proxy, no extra headers and no path in the endpoint.
     """
-    if place.scheme != "s3" or not config.access_key_id or config.secret_access_key is None or config.headers:
+    if not config.kind.speaks_s3 or not config.access_key_id or config.secret_access_key is None or config.headers:
         return None
     endpoint = endpoint_of(config)
     url = urlsplit(endpoint)
@@ -258,7 +253,12 @@ def _gs(config: StoreConfig, place: StoreLocation) -> GCSStore:
     settings: dict[str, Any] = {"base_url": config.endpoint} if config.endpoint else {}
     if config.secret_access_key is not None:
         settings["service_account_key"] = config.secret_access_key
-    return GCSStore(place.bucket, config=settings, **_options(config))  # type: ignore[arg-type]  # built by parts
+    try:
+        return GCSStore(place.bucket, config=settings, **_options(config))  # type: ignore[arg-type]  # built by parts
+    except (BaseError, ValueError):
+        if explained := unusable_google_credentials(config):
+            raise explained from None
+        raise
 
 
 def _az(config: StoreConfig, place: StoreLocation) -> AzureStore:
@@ -322,6 +322,7 @@ def _tls_context(config: StoreConfig) -> ssl.SSLContext:
     return context
 
 
+# By the scheme of each kind of bucket.
 _CLIENTS: dict[str, Callable[[StoreConfig, StoreLocation], S3Store | GCSStore | AzureStore]] = {
     "s3": _s3,
     "gs": _gs,

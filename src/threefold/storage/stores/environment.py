@@ -21,27 +21,13 @@ from pathlib import Path
 from typing import Final
 from urllib.request import getproxies, proxy_bypass
 
+from threefold.kernel.store_kinds import StoreKind
+
 _PREFIXES: Final = ("AWS_", "AZURE_", "GOOGLE_")
 _OTHERS: Final = frozenset({"SERVICE_ACCOUNT", "IDENTITY_ENDPOINT"})
 _PROXIES: Final = frozenset({"http_proxy", "https_proxy", "all_proxy"})
-_AWS: Final = """ACCESS_KEY_ID SECRET_ACCESS_KEY SESSION_TOKEN ROLE_ARN ROLE_SESSION_NAME WEB_IDENTITY_TOKEN_FILE
-    ENDPOINT_URL_STS CONTAINER_CREDENTIALS_RELATIVE_URI CONTAINER_CREDENTIALS_FULL_URI
-    CONTAINER_AUTHORIZATION_TOKEN_FILE METADATA_ENDPOINT IMDSV1_FALLBACK"""
-_AZURE: Final = """STORAGE_ACCOUNT_NAME STORAGE_ACCOUNT_KEY STORAGE_ACCESS_KEY STORAGE_SAS_KEY STORAGE_SAS_TOKEN
-    STORAGE_TOKEN STORAGE_CLIENT_ID STORAGE_CLIENT_SECRET STORAGE_TENANT_ID STORAGE_AUTHORITY_HOST CLIENT_ID
-    CLIENT_SECRET TENANT_ID AUTHORITY_HOST FEDERATED_TOKEN_FILE MSI_ENDPOINT IDENTITY_ENDPOINT OBJECT_ID
-    MSI_RESOURCE_ID USE_AZURE_CLI CREDENTIAL_TYPE"""
-_GOOGLE: Final = "APPLICATION_CREDENTIALS SERVICE_ACCOUNT SERVICE_ACCOUNT_PATH SERVICE_ACCOUNT_KEY"
-
-# For each url scheme, the variables that set the identity of requests, but not their address or protocol.
-IDENTITY: Final = {
-    "s3": frozenset(f"AWS_{name}" for name in _AWS.split()),
-    "az": frozenset(f"AZURE_{name}" for name in _AZURE.split()) | {"IDENTITY_ENDPOINT"},
-    "gs": frozenset(f"GOOGLE_{name}" for name in _GOOGLE.split()),
-}
-# A unit names here the variables of IDENTITY that it was installed with.
+# A unit names here the kinds' `identity_variables` that it was installed with.
 EXPECTED_IDENTITY: Final = "THREEFOLD_STORE_VARIABLES"
-GOOGLE_KEY_FILES: Final = ("GOOGLE_APPLICATION_CREDENTIALS", "GOOGLE_SERVICE_ACCOUNT", "GOOGLE_SERVICE_ACCOUNT_PATH")
 _lock = threading.Lock()
 
 
@@ -69,12 +55,12 @@ def _is_hidden(name: str, allowed: Collection[str], *, proxies: bool) -> bool:
     return (name.startswith(_PREFIXES) or name in _OTHERS) and name not in allowed
 
 
-def identity_of(scheme: str) -> tuple[tuple[str, bytes], ...]:
+def identity_of(kind: StoreKind) -> tuple[tuple[str, bytes], ...]:
     """Return the variables from which a client without a secret gets its identity, with a digest of each key."""
     found = []
-    for name in sorted(IDENTITY[scheme]):
+    for name in sorted(kind.identity_variables):
         if value := os.fsencode(os.environ.get(name, "")):
-            if name in GOOGLE_KEY_FILES:
+            if name in kind.file_variables:
                 with suppress(OSError):
                     value = Path(os.environ[name]).read_bytes()
             found.append((name, sha256(value).digest()))

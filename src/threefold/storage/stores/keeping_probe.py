@@ -17,7 +17,7 @@ from urllib.parse import quote
 from threefold.kernel.clock import Clock
 from threefold.kernel.network.http_client import Response
 from threefold.storage.room import ROOM_HEADER
-from threefold.storage.stores.address import StoreConfig, is_sftp, location_of
+from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
 from threefold.storage.stores.failures import RequestFailure, of_status
 from threefold.storage.stores.keeping import (
@@ -50,7 +50,6 @@ _SETTINGS: Final = {
     "acl": "change the bucket's ACL",
 }
 _REFUSALS: Final = frozenset({"AccessDenied", "AccessControlListNotSupported", "MethodNotAllowed", "NotImplemented"})
-_OTHER_PROVIDERS: Final = {"gs": "google.md", "az": "azure.md"}
 _NO_VERSIONS: Final = "has no versions, so this site's key can delete its copies; [locks] misses the newest commits"
 
 
@@ -58,14 +57,14 @@ async def keeping_of(config: StoreConfig, clock: Clock) -> Keeping:
     """Test what a store does with deleted objects. A failure of the store is part of the answer, and is not raised."""
     if config.as_of is not None:
         return Keeping(store=config.name, keeps=None, why="is not tested while it is read as of an earlier time")
-    if is_sftp(config):
+    if config.kind.has_keeper:
         from threefold.storage.stores.sftp.kept import keeping_of_server  # noqa: PLC0415 - SSH is slow to import
 
         return await keeping_of_server(config, clock)
 
-    if page := _OTHER_PROVIDERS.get(location_of(config).scheme):
+    if not config.kind.speaks_s3:
         why = "is at a provider whose protection of deleted objects cannot be tested"
-        return Keeping(store=config.name, keeps=None, why=why, hint=f"see docs/howto/stores/{page}")
+        return Keeping(store=config.name, keeps=None, why=why, hint=f"see {config.kind.guide}")
     bucket = _probe_of(config)
     if bucket is None:
         why = "can be tested only with an access key, and without a proxy or extra headers"
@@ -84,7 +83,7 @@ async def late_freeing(configs: Iterable[StoreConfig], clock: Clock) -> dict[str
     """
 
     async def ask(config: StoreConfig) -> Keeping | None:
-        if is_sftp(config):
+        if config.kind.has_keeper:
             answer = await keeping_of(config, clock)
             return answer if answer.keeps or answer.kept_bytes else None
         bucket = _probe_of(config)

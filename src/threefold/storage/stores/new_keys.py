@@ -35,7 +35,7 @@ class SigningAccess:
     @classmethod
     def of(cls, config: StoreConfig) -> SigningAccess:
         """Return the access that a client of ``config`` would have if it were opened now."""
-        return cls(config, identity_of(location_of(config).scheme) if config.secret_access_key is None else ())
+        return cls(config, identity_of(config.kind) if config.secret_access_key is None else ())
 
 
 class KeyFollower:

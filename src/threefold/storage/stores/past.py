@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.words import moment as shown
-from threefold.storage.stores.address import StoreConfig, is_sftp
+from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
 from threefold.storage.stores.keeping import ATTACK_PAGE
 from threefold.storage.stores.object_version import DELETION_MARGIN, ObjectVersion, version_as_of
@@ -196,7 +196,7 @@ class PastStore:
         return self._view
 
     def _new_view(self) -> _View:
-        if not is_sftp(self._config):
+        if not self._config.kind.has_keeper:
             return _BucketView(BucketVersions(self._config), self._moment)
         from threefold.storage.stores.sftp.kept import KeptVersions  # noqa: PLC0415 (asyncssh is slow to import)
 

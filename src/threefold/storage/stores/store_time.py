@@ -13,7 +13,7 @@ from email.utils import parsedate_to_datetime
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.http_client import HttpRequest, Response, send
-from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of, location_of
+from threefold.storage.stores.address import StoreConfig, asks_through_proxy, endpoint_of
 from threefold.storage.stores.clients import trusted
 
 
@@ -46,12 +46,6 @@ async def _seconds_ahead_of(config: StoreConfig, clock: Clock) -> float | None:
 
 
 def _address_of(config: StoreConfig) -> str:
-    """Return the URL of the store's server, or "" for SFTP, and if the settings name no account at Azure."""
-    scheme = location_of(config).scheme
-    if scheme == "sftp":
-        return ""
-    if config.endpoint or scheme == "s3":
-        return endpoint_of(config).rstrip("/") + "/"
-    if scheme == "gs":
-        return "https://storage.googleapis.com/"
-    return f"https://{config.access_key_id}.blob.core.windows.net/" if config.access_key_id else ""
+    """Return the URL of a bucket's server. It is "" for any other store, and if the settings lack the account in it."""
+    lacks_account = config.kind.has_account and not (config.endpoint or config.access_key_id)
+    return endpoint_of(config).rstrip("/") + "/" if config.kind.is_bucket and not lacks_account else ""

@@ -31,7 +31,7 @@ def policy_of(settings: Settings) -> RetentionPolicy:
 
 def stores_elsewhere(settings: Settings) -> set[str]:
     """Return the names of the stores on other machines, which can confirm this one's clock. SFTP tells no time."""
-    return {store.name for store in settings.store if not store.is_sftp and not is_loopback(store.host)}
+    return {store.name for store in settings.store if store.kind.is_bucket and not is_loopback(store.host)}
 
 
 def thresholds_of(settings: Settings) -> Thresholds | None:

@@ -14,10 +14,10 @@ from tests.support.storage.sftp_servers import can_mount
 from threefold.health.checks.store_files import obstacle_finding
 from threefold.health.checks.store_room import room_finding
 from threefold.kernel.clock import SystemClock
+from threefold.storage.stores.address import server_address
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.reserve import ask_room
-from threefold.storage.stores.sftp.sftp_address import sftp_address
 from threefold.storage.stores.store import ABSENT, CreateResult, Full, Obstructed, Unknown, list_keys
 
 EPOCH = "log/00000001"
@@ -40,7 +40,7 @@ async def store(server, connect):
 
 async def repair(store, server, named: Path) -> None:
     """Checks that the finding names this path, and that its command, run as it is shown, ends it."""
-    inside = sftp_address("S1", server.config.url)
+    inside = server_address("S1", server.config.url)
     outside = replace(inside, user=str(server.folder.stat().st_uid))  # the user exists only in the server's namespace
     obstacles = [
         replace(each, path=each.path.replace(inside.folder, str(server.folder / "store")))

@@ -31,8 +31,10 @@ from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.parsing import text_file
+from threefold.kernel.store_kinds import BUCKET_SCHEMES, SFTP, SHOW_HOST_KEYS
 from threefold.settings.no_credentials import variables_of
-from threefold.settings.sections.store_section import SECRET_FILES, SHOW_HOST_KEYS, Store, problem_in
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
+from threefold.settings.sections.store_section import SECRET_FILES, Store, problem_in
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.connecting.caller import connecting_as
 from threefold.storage.stores.connecting.connection_policy import CallerRole
@@ -42,12 +44,11 @@ _FORM: Final = "write sftp://USER@HOST/PATH, or with a port sftp://USER@HOST:POR
 _SCHEME: Final = re.compile(r"(sftp|ssh|scp):(?P<slashes>//)?", re.IGNORECASE)
 _HOST: Final = r"\[[0-9A-Fa-f:.]+\]|[\w.-]+"
 _SERVER: Final = re.compile(rf"(?P<host>{_HOST})(?P<colon>:(?P<port>[0-9]+(?=/|$))?)?(?P<path>.*)")
-_AS_FOR_SCP: Final = re.compile(rf"[^/]+@({_HOST}):|(?!(s3|gs|az):)({_HOST}):(~|/(?!/))", re.IGNORECASE)
+_AS_FOR_SCP: Final = re.compile(
+    rf"[^/]+@({_HOST}):|(?!({'|'.join(BUCKET_SCHEMES)}):)({_HOST}):(~|/(?!/))", re.IGNORECASE
+)
 _USER_AND_PASSWORD: Final = re.compile(r"[^/@\[]*:.*@|[^/\[]*:(?![0-9]*/).*@")  # the second: a user with an @
 
-_LOGIN: Final = ("private_key", "key_passphrase", "password")
-_OPTIONS: Final = ("host_key", *_LOGIN, "at_site", "provider", "region")
-_REFERENCES: Final = ("env:", "file:")
 _PRIVATE_KEY: Final = "PRIVATE KEY-----"
 
 
@@ -110,7 +111,8 @@ def sftp_store(name: str, text: str, dialogue: Dialogue, *, needs_login: bool = 
         values["host_key"] = _confirmed_host_key(name, values["url"], dialogue)
     host_keys(name, values["host_key"])
 
-    references = {key: _absolute(values[key]) for key in _LOGIN if values.get(key, "").startswith(_REFERENCES)}
+    given = {each.key: values.get(each.key, "") for each in SFTP.credentials}
+    references = {key: absolute_reference(text) for key, text in given.items() if text.startswith(REFERENCE_PREFIXES)}
     secrets = {} if references.keys() & {"private_key", "password"} else _login(name, values, dialogue)
     if needs_login and secrets.get("password") == "":
         raise BadInput(
@@ -133,12 +135,12 @@ def _values_in(name: str, text: str) -> dict[str, str]:
     pairs = (each.partition("=") for each in query.split("&"))
     values = {key: unquote(value) for key, _, value in pairs if value}
     secrets = [values[key] for key in ("password", "key_passphrase") if key in values]
-    if has_password(text) or not all(each.startswith(_REFERENCES) for each in secrets):
+    if has_password(text) or not all(each.startswith(REFERENCE_PREFIXES) for each in secrets):
         raise BadInput(
             f"the URL of store {name} contains a password",
             hint=f"leave it out, and type it when asked or set {variables_of(name)[1]}",
         )
-    refuse_unknown_keys(name, values, _OPTIONS)
+    refuse_unknown_keys(name, values, SFTP.query_keys)
     url = sftp_url(name, address)
     location_of(StoreConfig(name, url))
     return {"url": url, "provider": urlsplit(url).hostname or ""} | values
@@ -244,7 +246,7 @@ def _require_readable_key(name: str, values: dict[str, str], secrets: dict[str, 
     login_of(replace(config, secret_access_key=secrets["private_key"], key_passphrase=secrets.get("key_passphrase")))
 
 
-def _absolute(reference: str) -> str:
+def absolute_reference(reference: str) -> str:
     """Make a reference to a file independent of the current folder and user."""
     kind, _, rest = reference.partition(":")
     return f"file:{Path(rest).expanduser().absolute()}" if kind == "file" else reference

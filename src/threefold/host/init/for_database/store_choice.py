@@ -1,4 +1,4 @@
-"""Reads the values of ``--store``: a bucket's URL with the keys of [[store]] as its query, or a folder.
+"""Reads the values of ``--store``: a store's URL with the keys of [[store]] as its query, or a folder.
 
 sftp.py reads the address of an SFTP server.
 
@@ -13,30 +13,25 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
-from urllib.parse import unquote, urlsplit
+from urllib.parse import unquote
 
 from pydantic import ValidationError
 
 from threefold.host.init.create import STORES
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.sftp import names_sftp, refuse_unknown_keys, sftp_store
+from threefold.host.init.for_database.sftp import absolute_reference, names_sftp, refuse_unknown_keys, sftp_store
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
+from threefold.kernel.store_kinds import BUCKET_SCHEMES, STORE_KINDS, Credential, StoreKind, option_forms
+from threefold.settings.no_credentials import variable_of
+from threefold.settings.opened_stores import config_without_login
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.store_section import Store, has_private_address, problem_in
 from threefold.storage.stores.address import StoreConfig, location_of, region_of, shares_objects
 from threefold.storage.stores.redirect import REGION_NAME, bucket_region
 
-_PROVIDERS: Final = {"s3": "aws", "gs": "google", "az": "azure"}
-_CREDENTIALS: Final = {"access_key_id": "key", "secret_access_key": "secret"}  # and the ending of their files
-_OPTIONS: Final = ("endpoint", "region", "provider", "ca_file", "allow_http", "at_site", *_CREDENTIALS)
-_IDENTITY: Final = "[this machine's identity]"
 _ANSWERS: Final = {"y": True, "yes": True, "n": False, "no": False}
-
-GOOGLE_KEY_ADVICE: Final = (
-    "Outside Google Cloud, the bucket needs a service account's key. Newer organisations must first allow such keys: "
-    "docs/howto/stores/google.md"
-)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,9 +58,7 @@ def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[Remo
             hint="give --store three times, or omit it for three storage servers on this machine",
         )
     if len(given) < len(STORES):
-        dialogue.say(
-            "A store is s3://BUCKET/PREFIX, gs://..., az://..., sftp://USER@HOST/PATH or a folder on this machine."
-        )
+        dialogue.say(f"A store is {option_forms('a folder on this machine')}.")
     found: list[RemoteStoreChoice | DiskStoreChoice] = []
     for number, name in enumerate(STORES):
         if number >= len(given):
@@ -106,23 +99,29 @@ def store_of(
     name: str, text: str, earlier: Sequence[RemoteStoreChoice | DiskStoreChoice], home: Path, dialogue: Dialogue
 ) -> RemoteStoreChoice | DiskStoreChoice:
     """Read one store, which must differ from the ``earlier`` ones. Raises BadInput."""
-    store: RemoteStoreChoice | DiskStoreChoice
-    if names_sftp(text):
-        store = RemoteStoreChoice(*sftp_store(name, text, dialogue))
-    elif "://" in text:
-        store = bucket_of(name, text.strip(), dialogue)
-    else:
-        store = _disk(name, text, home)
+    store = remote_store(name, text, dialogue) or _disk(name, text, home)
     for other in earlier:
         _refuse_shared(other, store)
     return store
 
 
+def remote_store(name: str, text: str, dialogue: Dialogue, *, needs_login: bool = True) -> RemoteStoreChoice | None:
+    """Read a store elsewhere, or return None if the text names a folder. Raises BadInput.
+
+    Without ``needs_login``, an SFTP store without a key or password is accepted.
+    """
+    if names_sftp(text):
+        return RemoteStoreChoice(*sftp_store(name, text, dialogue, needs_login=needs_login))
+    if "://" in text:
+        return store_at_url(name, text.strip(), dialogue)
+    if text.partition(":")[0].lower() in BUCKET_SCHEMES:
+        raise BadInput(f"invalid URL of store {name}", hint=f"write {option_forms(only_buckets=True)}")
+    return None
+
+
 def _disk(name: str, text: str, home: Path) -> DiskStoreChoice:
     if not text:
         return DiskStoreChoice(name)
-    if text.partition(":")[0].lower() in _PROVIDERS:
-        raise BadInput(f"invalid URL of store {name}", hint="write s3://BUCKET/PREFIX, gs://... or az://...")
     folder = Path(text).expanduser().resolve()
     if overlap(folder, home):
         raise BadInput(f"the folder of store {name} overlaps {home}", hint="name a folder outside of it")
@@ -145,26 +144,27 @@ def overlap(one: Path, other: Path) -> bool:
     return one.is_relative_to(other) or other.is_relative_to(one)
 
 
-def bucket_of(name: str, text: str, dialogue: Dialogue) -> RemoteStoreChoice:
-    """Read a bucket's URL and its credentials. No error quotes the URL, which can contain a secret."""
+def store_at_url(name: str, text: str, dialogue: Dialogue) -> RemoteStoreChoice:
+    """Read a store's URL, and the credentials that its kind lists. No error quotes the URL, which can have a secret."""
     url, _, query = text.partition("?")
-    scheme = url.partition(":")[0]
-    keep_secret = f"set {name}_KEY and {name}_SECRET, or add secret_access_key=file:PATH or env:NAME to its query"
-    if scheme not in _PROVIDERS:
-        hint = (
-            "write s3://BUCKET/PREFIX, gs://..., az://... or sftp://USER@HOST/PATH; for another server of S3 add "
-            "?endpoint=https://HOST"
-        )
+    kind = STORE_KINDS.get(url.partition(":")[0])
+    if kind is None:
+        hint = f"write {option_forms()}; for another server of S3 add ?endpoint=https://HOST"
         raise BadInput(f"invalid URL of store {name}", hint=hint)
+
     values = {key: unquote(value) for key, _, value in (each.partition("=") for each in query.split("&") if each)}
-    if "@" in url + values.get("endpoint", "") or not _is_reference(values.get("secret_access_key", "env:")):
+    keep_secret = f"set {name}_KEY and {name}_SECRET, or add {kind.secret_key(())}=file:PATH or env:NAME to its query"
+    given_secrets = [values[each.key] for each in kind.credentials if each.role != "id" and each.key in values]
+    has_login = "@" in values.get("endpoint", "") or (kind.is_bucket and "@" in url)
+    if has_login or not all(each.startswith(REFERENCE_PREFIXES) for each in given_secrets):
         raise BadInput(f"the URL of store {name} contains a secret", hint=keep_secret)
-    refuse_unknown_keys(name, values, _OPTIONS)
-    if scheme == "s3" and not values.keys() & {"endpoint", "region"}:
+    refuse_unknown_keys(name, values, kind.query_keys)
+
+    if kind.speaks_s3 and not values.keys() & {"endpoint", "region"}:
         values["endpoint"] = dialogue.ask(f"{name}: endpoint, such as https://HOST [AWS]")
         default = "us-east-1" if values["endpoint"] else "ask AWS"
         values["region"] = dialogue.ask(f"{name}: region [{default}]")
-    secrets = _credentials(name, scheme, values, dialogue)
+    secrets = _credentials(name, kind, values, dialogue)
     if values.get("ca_file"):
         values["ca_file"] = str(Path(values["ca_file"]).expanduser().absolute())
     try:
@@ -172,58 +172,55 @@ def bucket_of(name: str, text: str, dialogue: Dialogue) -> RemoteStoreChoice:
     except ValidationError as error:
         hint = "" if error.errors()[0]["loc"] else keep_secret
         raise BadInput(f"invalid store {name}: {problem_in(error)}", hint=hint) from None
-    location_of(_config(store))
-    if scheme == "s3" and not store.endpoint and not store.region:
-        store = store.model_copy(update={"region": aws_region(_config(store))})
-    provider = store.provider or urlsplit(store.endpoint or "").hostname or _PROVIDERS[scheme]
+
+    config = config_without_login(store)
+    location_of(config)
+    if kind.speaks_s3 and not store.endpoint and not store.region:
+        store = store.model_copy(update={"region": aws_region(replace(config, ca_file=None))})
+    provider = store.provider or store.host or kind.provider
     return RemoteStoreChoice(store.model_copy(update={"provider": provider}), secrets)
 
 
-def _credentials(name: str, scheme: str, values: dict[str, str], dialogue: Dialogue) -> dict[str, str]:
+def _credentials(name: str, kind: StoreKind, values: dict[str, str], dialogue: Dialogue) -> dict[str, str]:
     """Make the credentials in ``values`` references, and return the new files that these name."""
     secrets = {}
-    for key in ("secret_access_key",) if scheme == "gs" else _CREDENTIALS:
-        ending = _CREDENTIALS[key]
+    first = kind.credentials[0]
+    for credential in kind.credentials:
+        key = credential.key
         value = values.get(key, "")
-        if _is_reference(value):
-            values[key] = f"file:{Path(value[5:]).expanduser().absolute()}" if value.startswith("file:") else value
+        if value.startswith(REFERENCE_PREFIXES):
+            values[key] = absolute_reference(value)
             continue
-        value = value or os.environ.get(f"{name}_{ending}".upper().replace("-", "_"), "")
-        if not value and key == "access_key_id":
-            value = _asked_key_id(name, scheme, dialogue)
-        elif not value and (scheme == "gs" or values.get("access_key_id")):
-            value = _asked_secret(name, scheme, dialogue)
+        value = value or os.environ.get(variable_of(name, credential), "")
+        # Without the first part of the login, the store is opened with the machine's identity.
+        if not value and (credential is first or values.get(first.key)):
+            value = _asked_credential(name, credential, dialogue)
         if value:
-            secrets[f"{name}.{ending}"], values[key] = value.strip(), local_files.secret_reference(f"{name}.{ending}")
+            file = f"{name}.{credential.file_ending}"
+            secrets[file] = value.strip()
+            values[key] = local_files.secret_reference(file)
     return secrets
 
 
-def _asked_key_id(name: str, scheme: str, dialogue: Dialogue) -> str:
-    return azure_account(name, dialogue) if scheme == "az" else dialogue.ask(f"{name}: access key id {_IDENTITY}")
-
-
-def _asked_secret(name: str, scheme: str, dialogue: Dialogue) -> str:
-    if scheme == "gs":
-        dialogue.say(GOOGLE_KEY_ADVICE)
-        file = dialogue.ask(f"{name}: file with the service account's key {_IDENTITY}")
-        return file and text_file.read_text(Path(file).expanduser())
-    question = f"account key {_IDENTITY}" if scheme == "az" else "secret access key"
-    return dialogue.ask(f"{name}: {question}", secret=True)
-
-
-def _is_reference(text: str) -> bool:
-    return text.startswith(("env:", "file:"))
-
-
-def _config(store: Store) -> StoreConfig:
-    return StoreConfig(name=store.name, url=store.url, endpoint=store.endpoint, region=store.region)
+def _asked_credential(name: str, credential: Credential, dialogue: Dialogue) -> str:
+    """Ask for one part of a login. A required one is "" only without a terminal."""
+    default = next(filter(None, map(os.environ.get, credential.default_variables)), "")
+    question = f"{name}: {credential.question}" + (f" [{default}]" if default else "")
+    is_hidden = credential.role != "id" and not credential.is_file
+    if credential.advice:
+        dialogue.say(credential.advice)
+    while not (answer := dialogue.ask(question, secret=is_hidden) or default):
+        if not (credential.if_missing and dialogue.interactive):
+            return ""
+        dialogue.say(credential.if_missing)
+    return text_file.read_text(Path(answer).expanduser()) if credential.is_file else answer
 
 
 def _refuse_shared(one: RemoteStoreChoice | DiskStoreChoice, other: RemoteStoreChoice | DiskStoreChoice) -> None:
     if isinstance(one, RemoteStoreChoice) and isinstance(other, RemoteStoreChoice):
-        a, b = _config(one.store), _config(other.store)
+        a, b = config_without_login(one.store), config_without_login(other.store)
         # At Azure, the account is a part of the location, and it is known only by reference.
-        names, shared = (a.name, b.name), not a.url.startswith("az:") and shares_objects(a, b)
+        names, shared = (a.name, b.name), not a.kind.has_account and shares_objects(a, b)
     elif isinstance(one, DiskStoreChoice) and isinstance(other, DiskStoreChoice) and one.folder and other.folder:
         names, shared = (one.name, other.name), overlap(one.folder, other.folder)
     else:
@@ -240,14 +237,3 @@ def aws_region(config: StoreConfig) -> str:
     named = (os.environ.get(name, "").strip() for name in ("AWS_REGION", "AWS_DEFAULT_REGION"))
     guess = replace(config, region=next(filter(REGION_NAME.fullmatch, named), ""))
     return bucket_region(guess) or region_of(guess)
-
-
-def azure_account(name: str, dialogue: Dialogue) -> str:
-    """Return the storage account, which also a managed identity needs. It is "" only without a terminal."""
-    default = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME") or os.environ.get("AZURE_STORAGE_ACCOUNT", "")
-    question = f"{name}: storage account" + (f" [{default}]" if default else "")
-    while True:
-        account = dialogue.ask(question) or default
-        if account or not dialogue.interactive:
-            return account
-        dialogue.say("The account is required. It begins the container's address: ACCOUNT.blob.core.windows.net")

@@ -36,7 +36,7 @@ from threefold.settings.sftp_markers import mark_new_system
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.server.server_process import create_bucket
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.environment import IDENTITY, identity_of
+from threefold.storage.stores.environment import identity_of
 from threefold.storage.stores.keeping import Keeping
 from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.probe import probe
@@ -206,10 +206,9 @@ async def _verdict(store: Store, client: ObjectStore, clock: Clock) -> StoreTria
 
 def _has_no_key(store: Store) -> bool:
     """Decide whether neither the settings nor the provider's variables say how to log in to a bucket."""
-    scheme = store.url.partition(":")[0]
-    return scheme in IDENTITY and store.secret_access_key is None and not identity_of(scheme)
+    return store.secret is None and not identity_of(store.kind)
 
 
 def _key_hint(store: Store) -> str:
-    keys = "secret_access_key" if store.url.startswith("gs:") else "access_key_id and secret_access_key"
+    keys = " and ".join(each.key for each in store.kind.credentials)
     return f"set {keys} in its [[store]] (docs/howto/stores)"

@@ -24,8 +24,7 @@ from urllib.parse import unquote
 
 from threefold.host.init.create import BUCKET, STORES, free_ports
 from threefold.host.init.for_database.dialogue import Dialogue
-from threefold.host.init.for_database.sftp import names_sftp, sftp_store
-from threefold.host.init.for_database.store_choice import bucket_of
+from threefold.host.init.for_database.store_choice import remote_store
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.disk import secret_file
@@ -33,11 +32,12 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.parsing import text_file
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.kernel.protocols.sigv4 import Signer
+from threefold.kernel.store_kinds import option_forms
 from threefold.recover.before.find_systems import NAME, has_system, listed, search_store
 from threefold.settings.no_credentials import variables_of
+from threefold.settings.opened_stores import config_without_login
 from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.address import StoreConfig
-from threefold.storage.stores.environment import IDENTITY
 
 _MAX_STORES: Final = 4  # during a replacement
 _NAME_IN_QUERY: Final = re.compile(r"(?<=[?&])name=([^&]*)&?")
@@ -74,18 +74,11 @@ class GivenStore:
         return str(store.folder) if store.folder else " at ".join(filter(None, (store.url, store.endpoint)))
 
     def config(self, system: str = "") -> StoreConfig:
-        store = self.store
-        return StoreConfig(
-            name=store.name,
-            url=f"{store.url.rstrip('/')}/{system}".rstrip("/"),
-            endpoint=store.endpoint,
+        return replace(
+            config_without_login(self.store, system),
             access_key_id=self.key_id,
             secret_access_key=self.secret,
             key_passphrase=self.key_passphrase,
-            host_key=store.host_key,
-            region=store.region,
-            ca_file=store.ca_file,
-            allow_http=store.allow_http,
             as_of=self.as_of,
         )
 
@@ -133,9 +126,7 @@ def given_stores(texts: Sequence[str], dialogue: Dialogue) -> list[GivenStore]:
 
 
 def _asked(dialogue: Dialogue) -> list[str]:
-    dialogue.say(
-        "A store is s3://BUCKET/PREFIX, gs://..., az://..., sftp://USER@HOST/PATH or a folder. Two are enough."
-    )
+    dialogue.say(f"A store is {option_forms('a folder')}. Two are enough.")
     texts: list[str] = []
     while len(texts) < len(STORES) and (text := dialogue.ask(f"Store {len(texts) + 1} [no further one]")):
         texts.append(text)
@@ -150,24 +141,21 @@ def _default_names(named: Sequence[str]) -> list[str]:
 
 
 def _given(name: str, text: str, dialogue: Dialogue, port: int, *, is_named: bool) -> GivenStore:
-    if names_sftp(text):
-        return _sftp(name, text, _AboutStore(dialogue, name, text, is_named=is_named), is_named=is_named)
-    if "://" not in text:
+    chosen = remote_store(name, text, _AboutStore(dialogue, name, text, is_named=is_named), needs_login=False)
+    if chosen is None:
         return _disk(name, text, port)
-    bucket = bucket_of(name, text, _AboutStore(dialogue, name, text, is_named=is_named))
-    store = bucket.store
-    key_id = _value(store.access_key_id, bucket.secrets)
-    secret = _value(store.secret_access_key, bucket.secrets)
-    # A server of another vendor does not know this machine's identity.
-    has_identity = store.endpoint is None or not IDENTITY[store.url.partition(":")[0]].isdisjoint(os.environ)
-    return GivenStore(store, is_named, key_id, secret, lacks_key=secret is None and not has_identity)
-
-
-def _sftp(name: str, text: str, dialogue: Dialogue, *, is_named: bool) -> GivenStore:
-    store, files = sftp_store(name, text, dialogue, needs_login=False)
-    secret = _value(store.secret, files) or None
-    passphrase = _value(store.key_passphrase, files)
-    return GivenStore(store, is_named, secret=secret, lacks_key=secret is None, key_passphrase=passphrase)
+    store = chosen.store
+    key_id = _value(store.access_key_id, chosen.secrets)
+    secret = _value(store.secret, chosen.secrets)
+    passphrase = _value(store.key_passphrase, chosen.secrets)
+    if variables := store.kind.identity_variables:
+        # A server of another vendor does not know this machine's identity.
+        has_identity = store.endpoint is None or not variables.isdisjoint(os.environ)
+    else:
+        has_identity = False
+        secret = secret or None
+    lacks_key = secret is None and not has_identity
+    return GivenStore(store, is_named, key_id=key_id, secret=secret, lacks_key=lacks_key, key_passphrase=passphrase)
 
 
 def _value(reference: str | None, files: Mapping[str, str]) -> str | None:
@@ -186,8 +174,6 @@ def _value(reference: str | None, files: Mapping[str, str]) -> str | None:
 
 def _disk(name: str, text: str, port: int) -> GivenStore:
     """A storage server gets its key at its start, so a disk needs none: it gets a new one."""
-    if text.partition(":")[0].lower() in IDENTITY:
-        raise BadInput(f"invalid URL of store {name}", hint="write s3://BUCKET/PREFIX, gs://... or az://...")
     folder = Path(text).expanduser().resolve()
     try:
         is_store = (folder / "journal").is_dir()

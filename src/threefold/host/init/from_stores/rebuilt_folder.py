@@ -25,6 +25,7 @@ from threefold.kernel.crypto import keyfile
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.kernel.parsing.toml_text import parse_toml
+from threefold.kernel.store_kinds import StoreKind, kind_of
 from threefold.settings.home import REPLICATION_USER, SUPERUSER
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.sections.desk_section import CA_FILE, KEY_FILE
@@ -144,22 +145,16 @@ def _references(name: str, files: dict[str, str], values: Mapping[str, str | Non
     return references
 
 
-def _key_references(name: str, files: dict[str, str], key_id: str | None, secret: str | None) -> Tables:
-    return _references(name, files, {"access_key_id": key_id, "secret_access_key": secret})
-
-
-def _sftp_keys(member: Member, files: dict[str, str]) -> Tables:
-    """Return the host key and the login of an SFTP store. A given host key is newer than the stored one."""
+def _login(member: Member, kind: StoreKind) -> dict[str, str | None]:
+    """Return the parts of a store's login, by their keys. They are empty if the store has no credentials."""
     given = member.given
-    host_key = given.store.host_key if given and given.store.is_sftp else member.table.get("host_key", "")
     login: dict[str, str | None]
     if given is None or not member.is_usable:
-        login = {"private_key" if "private_key" in member.table else "password": ""}
-    elif given.store.private_key:
-        login = {"private_key": given.secret, "key_passphrase": given.key_passphrase}
+        login = {"access_key_id": "", kind.secret_key(member.table): ""}
     else:
-        login = {"password": given.secret}
-    return {"host_key": host_key} | _references(member.name, files, login)
+        secret_key = kind.secret_key(given.store.references)
+        login = {"access_key_id": given.key_id, secret_key: given.secret, "key_passphrase": given.key_passphrase}
+    return {key: value for key, value in login.items() if key in kind.keys}
 
 
 def _disk_table(member: Member, port: int, files: dict[str, str]) -> Tables:
@@ -168,8 +163,9 @@ def _disk_table(member: Member, port: int, files: dict[str, str]) -> Tables:
     name = Store(name=member.name, url=f"s3://{BUCKET}").name  # it is valid as a file's name
     endpoint = f"http://127.0.0.1:{port}" if port or given is None else given.store.endpoint
     table = {"name": name, "url": given.store.url if given else f"s3://{BUCKET}", "endpoint": endpoint}
-    keys = (given.key_id, given.secret) if given else (secrets.token_hex(10), secrets.token_urlsafe(32))
-    table |= _key_references(name, files, *keys) | {"provider": f"own-{name}", "region": "this-machine"}
+    key_id, secret = (given.key_id, given.secret) if given else (secrets.token_hex(10), secrets.token_urlsafe(32))
+    table |= _references(name, files, {"access_key_id": key_id, "secret_access_key": secret})
+    table |= {"provider": f"own-{name}", "region": "this-machine"}
     table |= {key: member.table[key] for key in ("replaces", "lock") if key in member.table}
     return table | ({"folder": str(given.store.folder)} if given else {})
 
@@ -193,14 +189,14 @@ def store_table(member: Member, certificates: Mapping[str, str], files: dict[str
         table["region"] = given.store.region
     if given is not None and given.store.at_site is not None:
         table["at_site"] = given.store.at_site
-    if table["url"].startswith("sftp:"):
-        return table | _sftp_keys(member, files)
-    if certificate:
+    kind = kind_of(table["url"])
+    if "host_key" in kind.keys:  # a given one is newer than the stored one
+        table["host_key"] = (given and given.store.host_key) or member.table.get("host_key", "")
+    if certificate and "ca_file" in kind.keys:
         ca_file = local_files.secret_file(f"{name}.pem")
         files[ca_file] = certificate
         table["ca_file"] = ca_file
-    keys = (given.key_id, given.secret) if given and member.is_usable else ("", "")
-    return table | _key_references(name, files, *keys)
+    return table | _references(name, files, _login(member, kind))
 
 
 def _invalid_sections(tables: Tables, held: Sequence[HeldSettings]) -> list[HeldSettings]:

@@ -19,16 +19,10 @@ from threefold.protect.files.sources.file_source import excluding
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
-from threefold.storage.stores.environment import GOOGLE_KEY_FILES
 
 _KEY_OF_INIT: Final = local_files.reference(local_files.MASTER_KEY)
 _SECRET_FOLDERS: Final = (local_files.SECRETS, local_files.KEYS, local_files.STORAGE)
 _FOLDERS_OF_INIT: Final = (*_SECRET_FOLDERS, local_files.RUN, local_files.LOGS)
-# Where the default credential chain of each kind of store finds a key.
-_KEY_VARIABLES: Final = {
-    "s3": ("AWS_SECRET_ACCESS_KEY",),
-    "az": ("AZURE_STORAGE_ACCOUNT_KEY", "AZURE_STORAGE_ACCESS_KEY"),
-}
 _KEYS_VALID_S: Final = 0.1
 _MIN_KEY_BYTES: Final = 16  # a shorter key can be part of any text
 
@@ -55,7 +49,7 @@ def store_keys(settings: Settings) -> dict[bytes, str]:
         if lacks_credentials(settings, store):  # reading its empty secret would log a warning
             continue
         with suppress(ThreefoldError):
-            reference, variables = store.secret, _KEY_VARIABLES.get(store.url.partition(":")[0], ())
+            reference, variables = store.secret, store.kind.secret_variables
             keys = [settings.secret(reference)] if reference else [os.environ.get(each, "") for each in variables]
             lines = map(_distinctive_line, keys)
             found |= {each: store.name for each in lines if len(each) >= _MIN_KEY_BYTES}
@@ -108,8 +102,8 @@ def _own_paths(settings: Settings) -> Iterator[Path]:
     )
     if settings.keys.master == _KEY_OF_INIT and all(os.path.lexists(folder / each) for each in _FOLDERS_OF_INIT):
         yield from (folder, *(folder / name for name in _SECRET_FOLDERS))
-    if any(store.secret_access_key is None and store.url.startswith("gs:") for store in settings.store):
-        yield from (Path(os.environ[each]).absolute() for each in GOOGLE_KEY_FILES if os.environ.get(each))
+    variables = (name for store in settings.store if store.secret is None for name in store.kind.file_variables)
+    yield from (Path(os.environ[name]).absolute() for name in dict.fromkeys(variables) if os.environ.get(name))
 
 
 def _forms(path: Path) -> set[Path]:

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.address import StoreConfig, server_address
 from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.remote_folder import (
@@ -21,7 +21,6 @@ from threefold.storage.stores.sftp.remote_folder import (
     require_synced,
     sync_requests,
 )
-from threefold.storage.stores.sftp.sftp_address import sftp_address
 from threefold.storage.stores.sftp.sftp_failures import INVALID, SftpFailure, require, require_extensions
 from threefold.storage.stores.sftp.sftp_session import Exchange
 from threefold.storage.stores.sftp.ssh_connection import IDLE_S, SshConnection, acquire_link
@@ -32,7 +31,7 @@ _MARKER_TEXT: Final = b"This file shows Threefold that the store's disk is mount
 
 async def fetch_host_key(config: StoreConfig) -> str:
     """Return the key that the server shows, for a person to confirm. This does not log in. Raises Unavailable."""
-    address = sftp_address(config.name, config.url)
+    address = server_address(config.name, config.url)
     trusting_none = SshLogin(address.user, address.host, address.port, silence_s=config.log_timeout)
     experience_of(trusting_none, SystemClock()).has_tried = False
     connection = SshConnection(trusting_none, SystemClock(), CALLER.get().role, IDLE_S)
@@ -52,7 +51,7 @@ async def declare_empty(config: StoreConfig) -> bool:
     A folder with a ``format`` object would vote at once, although it may be an incomplete copy. That raises BadInput.
     Raises Unavailable if the server cannot be a store.
     """
-    folder = RemoteFolder(sftp_address(config.name, config.url).folder)
+    folder = RemoteFolder(server_address(config.name, config.url).folder)
     async with _exchange(config) as exchange:
         marker, log = await exchange.in_order(packets.stat(folder.marker), packets.stat(folder.path("format")))
         if marker.ok:
@@ -76,7 +75,7 @@ async def declare_empty(config: StoreConfig) -> bool:
 
 async def stores_below(config: StoreConfig) -> list[str]:
     """Return the sorted names of the folders in that of ``config`` which have a marker. Raises Unavailable."""
-    root = sftp_address(config.name, config.url).folder
+    root = server_address(config.name, config.url).folder
     async with _exchange(config) as exchange:
         opened = await exchange.ask(packets.opendir(root))
         if opened.is_missing:

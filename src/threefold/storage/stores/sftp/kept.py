@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.address import StoreConfig, server_address
 from threefold.storage.stores.bucket_versions import NoVersions
 from threefold.storage.stores.keeping import Keeping
 from threefold.storage.stores.object_version import History, ObjectVersion
@@ -23,7 +23,6 @@ from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.object_reader import read_range
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Status
 from threefold.storage.stores.sftp.remote_folder import RemoteFolder, is_part_of_key
-from threefold.storage.stores.sftp.sftp_address import sftp_address
 from threefold.storage.stores.sftp.sftp_failures import INVALID, SftpFailure, require
 from threefold.storage.stores.sftp.sftp_session import Exchange
 from threefold.storage.stores.sftp.ssh_connection import SshLink, acquire_link
@@ -168,7 +167,7 @@ class KeptVersions:
                 raise NoVersions(f"{self.name} {_PLAIN}", hint=_INSTALL_HINT)
             async with session.places:
                 with Exchange(session) as exchange:
-                    yield exchange, RemoteFolder(sftp_address(self.name, self._config.url).folder)
+                    yield exchange, RemoteFolder(server_address(self.name, self._config.url).folder)
         except SftpFailure as failure:
             answer = failure.answer(self.name)
             raise Unavailable(answer.reason, hint=answer.hint) from None

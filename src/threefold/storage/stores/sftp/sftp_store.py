@@ -14,13 +14,12 @@ from threefold.kernel.clock import Clock
 from threefold.storage.kinds import kind_of
 from threefold.storage.line import carrier
 from threefold.storage.room import Room
-from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.address import StoreConfig, server_address
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.object_reader import read_digest, read_object
 from threefold.storage.stores.sftp.object_writer import ObjectWriter, delete_objects
 from threefold.storage.stores.sftp.paged_listing import Lister
 from threefold.storage.stores.sftp.remote_folder import ABANDONED_S, Inspection, RemoteFolder
-from threefold.storage.stores.sftp.sftp_address import sftp_address
 from threefold.storage.stores.sftp.sftp_failures import INVALID, ObstructedFailure, SftpFailure, require
 from threefold.storage.stores.sftp.sftp_session import Exchange, SftpSession
 from threefold.storage.stores.sftp.ssh_connection import SshLink, acquire_link
@@ -45,7 +44,7 @@ class SftpStore:
         self._name = config.name
         self._clock = clock
         self._login = login_of(config)
-        self._folder = RemoteFolder(sftp_address(config.name, config.url).folder)
+        self._folder = RemoteFolder(server_address(config.name, config.url).folder)
         self._writer = ObjectWriter(self._folder, clock)
         self._lister = Lister(self._folder, clock)
         self.reconnections = 0  # how many connections this store has used

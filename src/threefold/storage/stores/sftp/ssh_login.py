@@ -24,11 +24,11 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.kernel.network.resolver import numeric
-from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.address import StoreConfig, server_address
 from threefold.storage.stores.connecting.connection_policy import AttemptOutcome, CallerRole, ConnectionHold
 from threefold.storage.stores.connecting.dialer import AttemptHeld, Dialer
 from threefold.storage.stores.failures import BEHIND_FIREWALL, FIREWALL
-from threefold.storage.stores.sftp.sftp_address import HostKey, host_keys, sftp_address
+from threefold.storage.stores.sftp.sftp_address import HostKey, host_keys
 from threefold.storage.stores.sftp.sftp_failures import (
     CHANGED_HOST_KEY,
     HOST_KEY_HINT,
@@ -102,7 +102,7 @@ def experience_of(login: SshLogin, clock: Clock) -> Experience:
 
 def login_of(config: StoreConfig) -> SshLogin:
     """Return the login of a store. Raises BadInput if its settings are incomplete, or its key cannot be read."""
-    address = sftp_address(config.name, config.url)
+    address = server_address(config.name, config.url)
     trusted = host_keys(config.name, config.host_key)
     secret = config.secret_access_key
     if not secret:
