@@ -1,7 +1,8 @@
 """What surrounds the guard in its simulation: PostgreSQL's synchronous replication, our standbys, a line and a folder.
 
 The primary follows replication/syncrep.c: it counts connections, prefers the names that are listed first and then the
-lowest places, releases commits only when a report arrives, and remembers the highest position.
+lowest places, releases commits only when a report arrives, and remembers the highest position. A WAL sender
+that does not stream never counts. Logins can be refused, and other programs can take every free WAL sender.
 """
 
 from __future__ import annotations
@@ -15,10 +16,11 @@ from typing import Any
 
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.primary.agent_links import STAND_IN, WalSender
 from threefold.protect.primary.commit_rules import parse_standby_names
 from threefold.protect.production.standing import DescribedServer
@@ -66,6 +68,7 @@ class ModelPrimary:
         self.wal_end = self.released = self.slot = 100
         self.waiting: dict[int, float] = {}
         self.starts = 0
+        self.admits, self.is_crowded = True, False
         self._rng = rng
         self._on_return = on_return
 
@@ -76,10 +79,22 @@ class ModelPrimary:
             sender.report(self.wal_end)
 
     def connect(self, name: str, *, stands_in: bool = False) -> Sender:
+        if not self.admits:
+            raise BadInput("pg_hba.conf")
         if None not in self.places:
             raise Unavailable("max_wal_senders")
         self.places[self.places.index(None)] = sender = Sender(self, name, stands_in)
         return sender
+
+    def named(self, name: str) -> list[Sender]:
+        return [each for each in self.places if each and each.name == name]
+
+    def crowd(self) -> None:
+        """Other programs take the free WAL senders, or return theirs."""
+        if self.is_crowded:
+            self.places = [each or Sender(self, "other", False) for each in self.places]
+        else:
+            self.places = [None if each and each.name == "other" else each for each in self.places]
 
     def drop(self, sender: Sender) -> None:
         if sender.lives:
@@ -107,7 +122,7 @@ class ModelPrimary:
         senders = tuple(
             WalSender(
                 each.name,
-                "streaming",
+                "startup" if each.name == RESERVE_SESSION else "streaming",
                 state if each in counted else "potential",
                 False,
                 each.flushed or None,
@@ -125,6 +140,7 @@ class ModelPrimary:
             tuple(map(str, reversed(self.waiting))),
             senders,
             self.slot,
+            len(self.places),
         )
 
     async def latency(self) -> None:
@@ -136,6 +152,17 @@ class ModelSession:
 
     def __init__(self, primary: ModelPrimary) -> None:
         self._primary, self._start = primary, primary.starts
+        self._reserves: list[Sender] = []
+
+    @property
+    def reserves(self) -> int:
+        return len(self._reserves)
+
+    async def hold(self, count: int) -> None:
+        while len(self._reserves) > count:
+            self._primary.drop(self._reserves.pop())
+        if len(self._reserves) < count:
+            self._reserves.append((await self._arrive()).connect(RESERVE_SESSION))
 
     async def _arrive(self) -> ModelPrimary:
         await self._primary.latency()
@@ -145,6 +172,7 @@ class ModelSession:
 
     async def read(self) -> Reading:
         reading = (await self._arrive()).reading()
+        self._reserves = [each for each in self._reserves if each.lives]
         await self._primary.latency()
         return reading
 
@@ -157,10 +185,17 @@ class ModelSession:
             primary.drop(sender)
 
     async def stand_in(self, name: str) -> Sender:
-        return (await self._arrive()).connect(name, stands_in=True)
+        primary = await self._arrive()
+        try:
+            return primary.connect(name, stands_in=True)
+        except (BadInput, Unavailable):
+            if not self._reserves or not (sender := self._reserves.pop()).lives:
+                raise
+        sender.name, sender.stands_in = name, True
+        return sender
 
     async def aclose(self) -> None:
-        pass
+        await self.hold(0)
 
 
 class Standby:
@@ -180,12 +215,20 @@ class Standby:
                 continue
             if sender is None or not sender.lives:
                 await delay(0.5)
-                sender = primary.connect(self.name) if None in primary.places else None
+                sender = self._connect()
             if self._can_store():
                 self.stored = min(primary.wal_end, self.stored + 60)  # catching up takes time
             if sender is not None:
                 primary.slot = self.stored if self.name == "threefold" else primary.slot
                 sender.report(self.stored)
+
+    def _connect(self) -> Sender | None:
+        """One of ours takes the WAL sender of a reserve, if none is free."""
+        primary = self._primary
+        if primary.admits and None not in primary.places and self.name != "replica":
+            for reserve in primary.named(RESERVE_SESSION)[:1]:
+                primary.drop(reserve)
+        return primary.connect(self.name) if primary.admits and None in primary.places else None
 
 
 class CutStore(MemoryStore):

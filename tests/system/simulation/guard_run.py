@@ -7,7 +7,9 @@ Each commit that returns is checked:
 - The first commit of such a time has waited for the limit.
 - None returns through the guard after the site has learnt that its primary is deposed.
 
-While a guard runs and may act, no commit waits much longer than the limit. In the end the protection is back.
+While a guard runs and may act, no commit waits much longer than the limit. That also holds while the primary
+accepts no new connection, for as long as the guard has its reserves. In the end the protection is back, and so are
+they.
 """
 
 from __future__ import annotations
@@ -35,11 +37,12 @@ from tests.system.simulation.guard_model import (
 )
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.features import allow_all
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.records import GuardRecords
 from threefold.protect.guard.watch import Guard, Order
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.period_keys import PERIODS
 
@@ -115,7 +118,7 @@ class GuardRun:
             self._repair()
             for _ in range(20):
                 await delay(10)
-                if not (self._folder.decision or self._folder.kept or self._unended()):
+                if not (self._folder.decision or self._folder.kept or self._unended() or self._lacks_reserves()):
                     break
             for task in (each for each in (*tasks, self._guard) if each.done()):
                 task.result()
@@ -132,7 +135,8 @@ class GuardRun:
     def _fault(self) -> None:
         rng = self.rng
         kind = rng.choices(
-            ["standby", "line", "repair", "guard", "primary", "links", "now", "fail-over"], [5, 4, 5, 2, 1, 1, 1, 0.3]
+            ["standby", "line", "repair", "guard", "primary", "links", "now", "fail-over", "rules", "crowd"],
+            [5, 4, 5, 2, 1, 1, 1, 0.3, 1.5, 1.5],
         )[0]
         self._log(kind)
         if kind == "standby":
@@ -149,6 +153,10 @@ class GuardRun:
             self._drop_stand_ins()
         elif kind == "now":
             self._folder.decision, self._asked = "asked", True
+        elif kind == "rules":
+            self._primary.admits = False
+        elif kind == "crowd":
+            self._primary.is_crowded = True
         else:
             self._deposed = True
 
@@ -158,6 +166,7 @@ class GuardRun:
 
     def _repair(self) -> None:
         self._cut()
+        self._primary.admits, self._primary.is_crowded = True, False
         for standby in self._ours:
             standby.state = "runs"
         if self._guard is None:
@@ -171,10 +180,14 @@ class GuardRun:
         self._guard.cancel()
         self._guard, self._may_act_since = None, inf
         self._drop_stand_ins()
+        for reserve in self._primary.named(RESERVE_SESSION):
+            self._primary.drop(reserve)
         self.set_order(None)
 
     def _start_guard(self) -> None:
         async def connect(_address: str) -> ModelSession:
+            if not self._primary.admits:
+                raise BadInput("pg_hba.conf")
             return ModelSession(self._primary)
 
         async def steps() -> None:
@@ -254,6 +267,7 @@ class GuardRun:
         starts: dict[int, float] = {}
         while True:
             await delay(0.1)
+            self._primary.crowd()
             now, ended = self._clock.monotonic(), self._keys()
             starts = {
                 at: start for at, start in (starts | self._primary.waiting).items() if at > self._primary.released
@@ -265,11 +279,24 @@ class GuardRun:
             self._announced = self._announced and bool(self._folder.decision)
             known = self._folder.known
             may_act = self._guard is not None and not self._deposed and known is not None and known.allowed
+            may_act = may_act and self._has_connections()
             self._may_act_since = min(self._may_act_since, now) if may_act else inf
             waited_s = now - max(min(self._primary.waiting.values(), default=now), self._may_act_since)
             self._require(waited_s <= LIMIT_S + _BEYOND_LIMIT_S, "a commit waits beyond the limit")
 
+    def _has_connections(self) -> bool:
+        """Whether the guard can get all connections that it may need, or has them."""
+        primary = self._primary
+        first = [each for each in primary.named("threefold") if each.stands_in]
+        held = len(primary.named(RESERVE_SESSION)) + len(first)
+        return held >= primary.count or (primary.admits and not primary.is_crowded)
+
+    def _lacks_reserves(self) -> bool:
+        is_wanted = self._limit_s < inf and not self._deposed
+        return is_wanted and len(self._primary.named(RESERVE_SESSION)) != self._primary.count
+
     def _check_end(self) -> None:
+        self._require(not self._lacks_reserves(), "the guard lacks its reserves")
         self._require(not any(each and each.stands_in for each in self._primary.places), "the guard has not left")
         self._require(self._deposed or not (self._unended() or self._folder.kept), "a period has no end")
 

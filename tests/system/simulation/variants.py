@@ -91,4 +91,5 @@ VARIANTS: dict[str, Variant] = {
     "the guard leaves a frozen standby its place": Variant(guard.leaves_a_frozen_standby_its_place, "guard"),
     "the guard acts at the first wait": Variant(guard.acts_at_the_first_wait, "guard"),
     "the guard never leaves": Variant(guard.never_leaves, "guard"),
+    "the guard holds no reserve": Variant(guard.holds_no_reserve, "guard"),
 }

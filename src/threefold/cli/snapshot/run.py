@@ -27,6 +27,7 @@ from threefold.postgres.wal.layout import parse_size
 from threefold.protect.components import Components, active_site_reader, check_membership, conninfo_of
 from threefold.protect.leader.log_comparison import same_wal
 from threefold.protect.leader.production_choice import naming_successor, require_production
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
 from threefold.protect.snapshot.needed_log import snapshot_log
@@ -232,6 +233,7 @@ async def _connect(dsn: str) -> ReplicationLink:
         checked_conninfo(dsn, options=options),
         application_name="threefold snapshot",
         connect_timeout_s=_CONNECT_TIMEOUT_S,
+        displaces=RESERVE_SESSION,
     )
 
 

@@ -19,6 +19,7 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
 from threefold.postgres.sql import Row, SqlLink, read_only_session
 from threefold.protect.applications.recognition import application_in
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.primary.agent_links import STAND_IN
 from threefold.protect.primary.primary_facts import (
     OVERRIDABLE,
@@ -51,6 +52,8 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             list(SETTINGS),
         )
         manager = await manager_in(sql)
+        senders = await sql.rows("SELECT application_name FROM pg_stat_activity WHERE backend_type = 'walsender'")
+        reserves = sum(each["application_name"] == RESERVE_SESSION for each in senders)
         return Facts(
             role=who["rolname"],
             replication=who["replication"],
@@ -60,7 +63,8 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             pending_restart=tuple(row["name"] for row in settings if row["pending_restart"]),
             overrides=await _overrides(sql),
             standbys=await _standbys(sql),
-            wal_senders=await _count(sql, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender'"),
+            wal_senders=len(senders) - reserves,
+            reserves=reserves,
             slots=tuple(row["slot_name"] for row in await sql.rows("SELECT slot_name FROM pg_replication_slots")),
             slot=slot,
             databases=await _databases(dsn, sql),
@@ -116,12 +120,6 @@ async def try_replication(dsn: str, facts: Facts | None = None) -> Finding:
         return replace(failed, remedy=remedy, origin=Origin.DATABASE)
     cause = f"system {identity.system_id}, timeline {identity.timeline}"
     return Finding("replication-connection", Severity.OK, cause, subject="replication connection")
-
-
-async def _count(sql: SqlLink, query: str) -> int:
-    """Run a query that selects one ``count(*)``, and return that number."""
-    (row,) = await sql.rows(query)
-    return int(row["count"])
 
 
 async def _overrides(sql: SqlLink) -> tuple[Override, ...]:

@@ -139,10 +139,13 @@ def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[Findin
         ("max_replication_slots", len(facts.slots), own_slots + absent),
     ):
         limit = int(facts.settings[name])
+        in_use = f"{used} of {limit} in use"
+        if name == "max_wal_senders" and facts.reserves:
+            in_use += f", {facts.reserves} more in the guard's reserve"
         if limit - used >= needed:
-            yield Finding(slug(name), Severity.OK, f"{used} of {limit} in use", subject=name)
+            yield Finding(slug(name), Severity.OK, in_use, subject=name)
         else:
-            cause = f"{used} of {limit} in use, and {needed} more needed"
+            cause = f"{in_use}, and {needed} more needed"
             yield _set(facts, name, Severity.CRITICAL, cause, str(used + needed + 2), restart=True)
 
 

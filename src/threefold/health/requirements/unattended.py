@@ -11,7 +11,7 @@ from threefold.protect.primary.primary_facts import Facts
 def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:
     """Warn if the guard could not work on this primary, for lack of pg_monitor or of free WAL senders.
 
-    It needs a WAL sender for each of the ``awaited`` standbys, and one more to replace a frozen guard.
+    It holds a WAL sender for each of the ``awaited`` standbys, but only if that leaves one for a snapshot.
     """
     if not facts.monitor:
         lack = f"cannot see which commits wait: {facts.role} lacks pg_monitor"

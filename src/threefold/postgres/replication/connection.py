@@ -14,29 +14,36 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator, Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from enum import Enum
 from types import TracebackType
-from typing import Self
+from typing import Any, Self
 
 import psycopg
 from psycopg import pq
 
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.liveness import Work
+from threefold.postgres.login_refusal import RefusalKind, refusal_of
 from threefold.postgres.replication import stream_messages
 from threefold.postgres.replication.base_backup import BackupEvent, base_backup
 from threefold.postgres.replication.socket_watch import SocketWatch
 from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.postgres.replication.wire import Wire, broken, refusal, sqlstate, text, tuples
+from threefold.postgres.sql import read_only_session
 
+_END_IDLE_SENDER = """
+SELECT pg_terminate_backend(pid, 2000)
+FROM (SELECT pid FROM pg_stat_replication WHERE application_name = %s AND state = 'startup' LIMIT 1) AS idle
+"""
 DRAIN_BYTES_MAX = 4 * 2**20
 
 _ONE_READ_BYTES = 8192  # libpq has at least this much room for a read
@@ -87,7 +94,7 @@ class ReplicationLink:
     Use it as ``async with await ReplicationLink.connect(dsn, ...) as link``.
     """
 
-    def __init__(self, connection: psycopg.AsyncConnection[tuple[object, ...]], clock: Clock, dsn: str) -> None:
+    def __init__(self, connection: psycopg.AsyncConnection[Any], clock: Clock, dsn: str) -> None:
         """Wrap a replication connection that is already open to ``dsn``. No stream is started yet."""
         self.dsn = dsn  # of this server alone, for further connections to it
         self._wire = Wire(connection, self._ask_for_keepalive)
@@ -101,9 +108,17 @@ class ReplicationLink:
 
     @classmethod
     async def connect(
-        cls, dsn: str, *, application_name: str, connect_timeout_s: float = 10, clock: Clock | None = None
+        cls,
+        dsn: str,
+        *,
+        application_name: str,
+        connect_timeout_s: float = 10,
+        clock: Clock | None = None,
+        displaces: str = "",
     ) -> Self:
         """Open a replication connection. If ``dsn`` has several hosts, connect to the primary (hosts.py).
+
+        If no WAL sender is free, this ends an idle one with the application_name ``displaces``, and takes its place.
 
         Raises BadInput for an invalid DSN or missing permissions, Unavailable if no host answers, and UnknownVersion
         for a version of PostgreSQL that Threefold does not support.
@@ -114,7 +129,15 @@ class ReplicationLink:
             async with asyncio.timeout(connect_timeout_s):
                 connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True)
         except psycopg.Error as error:
-            raise server_errors.of_connection(error) from None
+            failure = server_errors.of_connection(error)
+            answer = refusal_of(failure)
+            if not (displaces and answer and answer.kind is RefusalKind.NO_WAL_SENDER):
+                raise failure from None
+            if not await _end_idle_sender(dsn, displaces):
+                raise failure from None
+            return await cls.connect(
+                dsn, application_name=application_name, connect_timeout_s=connect_timeout_s, clock=clock
+            )
         except TimeoutError:
             raise Unavailable(
                 f"the primary did not answer within {connect_timeout_s:g} s",
@@ -416,3 +439,11 @@ def _slot_name(name: str) -> str:
             f"invalid replication slot name: {name!r}", hint="use lower-case letters, digits and _, at most 63"
         )
     return name
+
+
+async def _end_idle_sender(dsn: str, name: str) -> bool:
+    """Terminate one idle WAL sender of this name, wait for its end, and return whether there was one."""
+    with suppress(ThreefoldError):
+        async with read_only_session(dsn, timeout_s=5) as sql:
+            return bool(await sql.rows(_END_IDLE_SENDER, name))
+    return False

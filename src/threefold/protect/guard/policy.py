@@ -32,6 +32,7 @@ _MAX_SLOW_S: Final = 15.0
 _CALM_S: Final = (3.0, 60.0)
 _SOON_S: Final = 300.0
 _MAX_WAITS: Final = 2000
+_SENDERS_OF_SNAPSHOT: Final = 1
 _STREAMS: Final = frozenset({"streaming", "stopping"})
 
 
@@ -40,7 +41,7 @@ class Reading:
     """The primary's answer to one poll of the guard: its waiting commits, its WAL position and its standbys.
 
     ``waiting`` identifies the commits that wait, the newest first. ``stored`` is the position of the DRaaS server's
-    replication slot.
+    replication slot. ``max_senders`` is the setting max_wal_senders.
     """
 
     server: DescribedServer
@@ -49,11 +50,32 @@ class Reading:
     waiting: tuple[str, ...]
     senders: tuple[WalSender, ...] = ()
     stored: int = 0
+    max_senders: int = 0
 
     @property
     def ours(self) -> tuple[str, ...]:
         """Return the names of Threefold's standbys that every commit waits for, in the order of the setting."""
         return our_standbys(self.standby_names)
+
+    @property
+    def free_senders(self) -> int:
+        """Return how many more replication connections the primary would accept."""
+        return max(self.max_senders - len(self.senders), 0)
+
+    def reserves_wanted(self, held: int) -> int:
+        """Return how many idle connections the guard should hold, of which it has ``held``.
+
+        It wants one for each place that it may have to take. It takes no WAL sender that an absent standby or the next
+        snapshot needs.
+        """
+        if not self.ours:
+            return 0
+        count, listed = parse_standby_names(self.standby_names) or (0, ())
+        names = list(dict.fromkeys(listed))
+        places = max(len(self.ours), count - names.index(self.ours[0]))
+        absent = set(names) - {each.name for each in self.senders if not each.stands_in}
+        available = max(self.free_senders - len(absent) - _SENDERS_OF_SNAPSHOT, 0)
+        return min(places, held + available)
 
     def real(self, name: str) -> list[WalSender]:
         """Return the streaming connections of the standby ``name``, without those of a guard that stands in for it."""

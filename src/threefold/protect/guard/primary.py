@@ -1,4 +1,18 @@
-"""The guard's connections to the primary: a session that watches the commits, and the stand-ins that confirm WAL."""
+"""The guard's connections to the primary: a session that watches the commits, and the stand-ins that confirm WAL.
+
+A *reserve* is a WAL sender that waits for its first command, and becomes a stand-in when a login fails. The facts about
+it are from replication/walsender.c and syncrep.c:
+
+- PostgreSQL reads pg_hba.conf, and counts max_wal_senders, only at a login.
+- Until it streams, a WAL sender is in the state ``startup``. It is no synchronous standby, has no slot and no snapshot,
+  and a shutdown ends it at once.
+- It gets its priority from its application_name when it starts to stream. Only a connection with
+  ``replication=database`` can change that name, and such a connection may stream physical WAL too. pg_hba.conf admits
+  it by the lines for its database.
+
+So a reserve is in a database, and exists only while the session may stay in one (postgres/maintenance.py). The DRaaS
+server, a files agent and a snapshot end a reserve if they find no other WAL sender (`ReplicationLink.connect`).
+"""
 
 from __future__ import annotations
 
@@ -11,6 +25,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.rows import dict_row
 
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.network.deadline import deadline
@@ -24,12 +39,15 @@ from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
 from threefold.postgres.replication.stream_messages import WalData
 from threefold.postgres.text_loader import with_text
 from threefold.protect.guard.policy import Reading
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.primary.agent_links import STAND_IN, WalSender
 from threefold.protect.production.server_marks import ServerMarks, identify_server
 from threefold.protect.production.standing import DescribedServer
 
 _TIMEOUT_S: Final = 5.0
 _SENDER_TIMEOUT: Final = "-c wal_sender_timeout=10s"  # a frozen guard must not keep the place of a real standby
+_IDLE_TIMEOUT: Final = "-c idle_session_timeout=60s"  # ends the reserves of a guard that is frozen or cut off
+_KEEP_ALIVE_S: Final = 10.0
 _ORIGIN_SESSION: Final = "origin for threefold"
 _SETUP: Final = "SET search_path = pg_catalog; SET default_transaction_read_only = on"
 _SERVER: Final = f"""
@@ -44,6 +62,7 @@ SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(N
        (pg_current_wal_flush_lsn() - '0/0')::int8 AS wal_end, current_setting('synchronous_standby_names') AS names,
        (SELECT (restart_lsn - '0/0')::int8 FROM pg_replication_slots WHERE slot_name = {slot}) AS stored,
        ARRAY(SELECT slot_name::text FROM pg_replication_slots) AS slots, {in_the_way} AS in_the_way,
+       current_setting('max_wal_senders')::int AS max_senders,
        (SELECT coalesce(json_agg(json_build_array(application_name, state, sync_state, false, (flush_lsn - '0/0')::int8,
                                                   (replay_lsn - '0/0')::int8, (write_lsn - '0/0')::int8, pid)), '[]')
           FROM pg_stat_replication WHERE state IS NOT NULL) AS senders
@@ -65,6 +84,9 @@ class Session:
         """Prepare a session on the primary at ``dsn``. ``slot`` is the replication slot to observe."""
         self._connection: _Connection | None = None
         self._presence: ReplicationLink | None = None
+        self._reserves: list[_Connection] = []
+        self._clock = SystemClock()
+        self._kept_alive_at = self._clock.monotonic()
         self._identity: dict[str, Any] = {}  # the first connection's row of `_SERVER`
         self._dsn = dsn
         self._reading = _READING.format(slot=literal(slot), in_the_way=maintenance.IN_THE_WAY)
@@ -91,11 +113,45 @@ class Session:
         """Ask the primary which commits wait, where its WAL ends, and how far each standby has confirmed."""
         (row,) = await self._rows(self._reading)
         senders = tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"])
-        if self._presence is not None and all(each.pid != self._presence.pid for each in senders):
+        pids = {each.pid for each in senders}
+        if self._presence is not None and self._presence.pid not in pids:
             await self._end_presence()
-        stored = row["stored"] or 0
-        server = self._marks.added_to(self._server, row["slots"])
-        return Reading(server, row["names"], row["wal_end"], tuple(row["waiting"]), senders, stored)
+        for ended in [each for each in self._reserves if each.pgconn.backend_pid not in pids]:
+            await self._close_reserve(ended)
+        return Reading(
+            server=self._marks.added_to(self._server, row["slots"]),
+            standby_names=row["names"],
+            wal_end=row["wal_end"],
+            waiting=tuple(row["waiting"]),
+            senders=senders,
+            stored=row["stored"] or 0,
+            max_senders=row["max_senders"],
+        )
+
+    @property
+    def reserves(self) -> int:
+        """Return how many idle connections the session holds for `stand_in`."""
+        return len(self._reserves)
+
+    async def hold(self, count: int) -> None:
+        """Close the reserves beyond ``count``, or open one more if they are fewer.
+
+        Regular calls keep them alive. The session remains usable after an error.
+        """
+        for surplus in self._reserves[count:]:
+            await self._close_reserve(surplus)
+        if self._clock.monotonic() - self._kept_alive_at >= _KEEP_ALIVE_S:
+            self._kept_alive_at = self._clock.monotonic()
+            for reserve in list(self._reserves):
+                try:
+                    await _query(reserve, "SELECT")
+                except ThreefoldError:
+                    await self._close_reserve(reserve)
+        if len(self._reserves) < count and self._connection is not None:
+            reserve = await self._open_reserve()
+            self._reserves.append(reserve)
+            if not maintenance.may_stay(self._dsn, reserve, in_the_way=False):
+                await self._close_reserve(reserve)
 
     def use_password(self, password: str | None) -> None:
         """Use another password for all later connections."""
@@ -124,13 +180,11 @@ class Session:
         await self._rows(f"SELECT pg_terminate_backend(pid, 200) FROM pg_stat_replication WHERE pid = {pid:d}")  # noqa: S608
 
     async def stand_in(self, name: str) -> StandInLink:
-        """Open a replication connection under the standby name ``name``, which confirms nothing yet.
+        """Connect as the standby ``name``, with a reserve if the login fails. The connection confirms nothing yet.
 
         Raises Unavailable if the address leads to another server than this session's.
         """
-        options = f"{conninfo_to_dict(self._dsn).get('options', '')} {_SENDER_TIMEOUT}"
-        dsn = make_conninfo(self._dsn, options=options)
-        link = await ReplicationLink.connect(dsn, application_name=name, connect_timeout_s=_TIMEOUT_S)
+        link = await self._connect_as(name)
         try:
             at = await link.identify()
             if (at.system_id, at.timeline) != (self._server.system, self._server.timeline):
@@ -142,9 +196,41 @@ class Session:
         return StandInLink(link, name, at.flushed)
 
     async def aclose(self) -> None:
-        """Close the guard's SQL connection. The stand-ins that it has opened have connections of their own."""
+        """Close the guard's SQL connection and its reserves. The stand-ins have connections of their own."""
         await self._end_presence()
         await self._log_out()
+
+    async def _connect_as(self, name: str) -> ReplicationLink:
+        """Return a replication connection named ``name``. If there is no way to one, raise the error of its login.
+
+        A new physical connection is best, because it is in no database. Next comes a reserve, and then a new one of
+        these: pg_hba.conf may have lost only its lines for replication.
+        """
+        dsn = self._with_options(_SENDER_TIMEOUT)
+        try:
+            return await ReplicationLink.connect(dsn, application_name=name, connect_timeout_s=_TIMEOUT_S)
+        except ThreefoldError:
+            with suppress(ThreefoldError):
+                reserve = self._reserves.pop() if self._reserves else await self._open_reserve()
+                try:
+                    await _query(reserve, f"SET application_name = {literal(name)}")
+                except BaseException:
+                    await reserve.close()
+                    raise
+                return ReplicationLink(reserve, self._clock, dsn)
+            raise
+
+    async def _open_reserve(self) -> _Connection:
+        dsn = self._with_options(f"{_SENDER_TIMEOUT} {_IDLE_TIMEOUT}")
+        return await _connect(dsn, application_name=RESERVE_SESSION, replication="database")
+
+    async def _close_reserve(self, reserve: _Connection) -> None:
+        self._reserves.remove(reserve)
+        await reserve.close()
+
+    def _with_options(self, options: str) -> str:
+        """Return the primary's address with these further settings for the server."""
+        return make_conninfo(self._dsn, options=f"{conninfo_to_dict(self._dsn).get('options', '')} {options}")
 
     async def _end_presence(self) -> None:
         presence, self._presence = self._presence, None
@@ -152,6 +238,9 @@ class Session:
             await presence.close()
 
     async def _log_out(self) -> None:
+        """Leave the database."""
+        for reserve in list(self._reserves):
+            await self._close_reserve(reserve)
         connection, self._connection = self._connection, None
         if connection is not None:
             await connection.close()
@@ -183,8 +272,7 @@ class Session:
             raise BadInput("the role cannot see which commits wait", hint="grant it pg_monitor: `threefold check`")
         self._server = DescribedServer(row["system"] % 2**64, int(row["timeline"], 16))
         if self._server.timeline > 1:  # only a replication connection may read the history file
-            opening = ReplicationLink.connect(self._dsn, application_name=_ORIGIN_SESSION, connect_timeout_s=_TIMEOUT_S)
-            async with await opening as link:
+            async with await self._connect_as(_ORIGIN_SESSION) as link:
                 self._server = replace(self._server, origin=(await identify_server(link)).origin)
 
     async def _rows(self, query: str) -> list[dict[str, Any]]:

@@ -10,6 +10,9 @@ The order of the steps keeps a recovery truthful:
 A period lasts while one of its connections exists. So a process that finds a declared period, and afterwards sees no
 such connection, may end that period as soon as the real standbys have reached the WAL's end (records.py). When the
 guard dies, commits wait again: its fault never weakens the protection.
+
+What keeps the DRaaS server from logging in would also keep the guard out. So while all is well, it opens its
+connections in advance. These *reserves* are idle until step 2 needs them (primary.py).
 """
 
 from __future__ import annotations
@@ -23,10 +26,16 @@ from typing import Final, Protocol
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import Level, Report
+from threefold.postgres.login_refusal import is_refusal
 from threefold.protect.guard.folder import GoingOn, GuardFolder, Period
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import RESUME_S, Policy, Reading, StandIn
-from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, HELD_GUARD_SESSION
+from threefold.protect.primary.active_site import (
+    APPLICATION_NAME,
+    GUARD_SESSION,
+    HELD_GUARD_SESSION,
+    UNABLE_GUARD_SESSION,
+)
 from threefold.protect.production.standing import ProductionRole
 from threefold.storage.quorum.period_keys import period_key
 
@@ -37,6 +46,7 @@ _VISIBLE_POLLS: Final = 100
 _NEWS_WAIT_S: Final = 2.5  # extends the limit until the recorder has tried to read the stores once
 _FIRST_NEWS_WAIT_S: Final = 20.0  # the same for a new session on the primary
 _LOOK_AGAIN_S: Final = 10.0
+_NEXT_RESERVE_S: Final = 30.0  # after a failed attempt; each refused login is a line in the server's log
 _UNREACHABLE_S: Final = 5.0  # a primary that is away for this long may have been replaced
 
 
@@ -60,6 +70,13 @@ class Link(Protocol):
 class Primary(Protocol):
     """The guard's session on the primary. `Session` in primary.py implements it."""
 
+    @property
+    def reserves(self) -> int:
+        """Return how many idle connections the session holds for `stand_in`."""
+
+    async def hold(self, count: int) -> None:
+        """Close the reserves beyond ``count``, or open one more if they are fewer."""
+
     async def read(self) -> Reading:
         """Ask the primary which commits wait, where its WAL ends, and how far each standby has confirmed."""
 
@@ -70,13 +87,13 @@ class Primary(Protocol):
         """Terminate the WAL sender ``pid``, so that a connection of the guard can take its place."""
 
     async def stand_in(self, name: str) -> Link:
-        """Open a replication connection under the standby name ``name``, which confirms nothing yet."""
+        """Connect as the standby ``name``, with a reserve if the login fails. The connection confirms nothing yet."""
 
     async def aclose(self) -> None:
-        """Close the guard's SQL connection to the primary."""
+        """Close the guard's SQL connection to the primary, and its reserves."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Order:
     """The guard's instruction to its recorder.
 
@@ -91,6 +108,8 @@ class Order:
     is_copy: bool = False
     waited_s: float = 0.0  # for how long commits had waited when the newest period began
     is_deposed: bool = False  # the primary must confirm nothing, so the alert offers no way to end the wait
+    is_unable: bool = False  # the guard gets no connection, so `threefold guard --now` would fail too
+    refused_login: str = ""  # why the primary refuses the guard's session; whether commits wait is then unknown
 
 
 class Recorder(Protocol):
@@ -150,6 +169,9 @@ class Guard:
         self._verified = False  # the stores were read since that session began
         self._answered_at = clock.monotonic()
         self._waited_s = 0.0
+        self._next_reserve_at = -inf
+        self._is_login_refused = False  # the last attempt to open a reserve has shown that
+        self._is_unable = False
         self._logged: dict[str, str] = {}
 
     @property
@@ -160,7 +182,7 @@ class Guard:
     async def step(self) -> float:
         """Poll the primary once, stand in or leave as needed, and return the seconds until the next step."""
         self._learn()
-        refusal, trouble = "", False
+        refusal, refused_login, trouble = "", "", False
         try:
             if self.limit_s < inf or self._going_on or self._folder.going_on(self._clock.now()):
                 refusal = await self._guard()
@@ -171,11 +193,19 @@ class Guard:
         except ThreefoldError as error:
             await self.disconnect()
             self._log_once("primary", "cannot watch the primary", error.message, error.hint)
+            refused_login = error.message if is_refusal(error) else ""
             trouble = self._clock.monotonic() - self._answered_at > _UNREACHABLE_S
         unrecorded = self.limit_s < inf and not (self._knowledge.allowed and self._verified)
         needed = trouble or unrecorded or bool(self._periods)
         order = Order(
-            tuple(self._periods), bool(self._links), refusal, self._is_copy, self._waited_s, bool(self._deposed)
+            periods=tuple(self._periods),
+            confirms=bool(self._links),
+            refusal=refusal,
+            is_copy=self._is_copy,
+            waited_s=self._waited_s,
+            is_deposed=bool(self._deposed),
+            is_unable=self._is_unable,
+            refused_login=refused_login,
         )
         self._recorder.set_order(order if needed else None)
         self._folder.show_life(going_on=bool(self._going_on))
@@ -227,14 +257,44 @@ class Guard:
         limit_s = RESUME_S if self._going_on else self.limit_s
         limit_s += self._wait_for_news_s(now)
         wanted = self._policy.wanted(reading, now, limit_s, [each.pid for each in self._links])
+        failure = ""
         if wanted is None or refusal:
             await self._leave()
+            await self._hold_reserves(primary, reading, now)
         else:
-            refusal = await self._try_to_stand_in(primary, reading, wanted)
-        await primary.rename(HELD_GUARD_SESSION if refusal else GUARD_SESSION)
-        refusal = refusal if wanted else ""
+            failure = await self._try_to_stand_in(primary, reading, wanted)
+            await primary.hold(primary.reserves)  # keeps them alive
+
+        self._is_unable = bool(failure) or (not self._links and self._lacks_connections(primary, reading))
+        if self._is_unable and not self._deposed:
+            await primary.rename(UNABLE_GUARD_SESSION)
+        else:
+            await primary.rename(HELD_GUARD_SESSION if refusal else GUARD_SESSION)
+        refusal = (refusal or failure) if wanted else ""
         self._log_once("refusal", "commits wait, and the guard does not end that", refusal, "threefold status", "error")
         return refusal
+
+    async def _hold_reserves(self, primary: Primary, reading: Reading, now: float) -> None:
+        """Open a missing reserve, and close those that are not needed. A failure is only logged."""
+        count = 0 if self._deposed else reading.reserves_wanted(primary.reserves)
+        if now < self._next_reserve_at:
+            count = min(count, primary.reserves)
+        opens_one = count > primary.reserves
+        try:
+            await primary.hold(count)
+        except ThreefoldError as error:
+            self._next_reserve_at = now + _NEXT_RESERVE_S
+            self._is_login_refused = is_refusal(error)
+            self._log_once("reserve", "cannot hold a connection in reserve", error.message, error.hint)
+            return
+        if opens_one:
+            self._is_login_refused = False
+            self._log_once("reserve", "", "")
+
+    def _lacks_connections(self, primary: Primary, reading: Reading) -> bool:
+        """Predict whether the guard would get too few connections to stand in for all our standbys."""
+        new = 0 if self._is_login_refused else reading.free_senders
+        return primary.reserves + new < len(reading.ours)
 
     def _wait_for_news_s(self, now: float) -> float:
         """Return how much longer commits wait because the recorder has not tried to read the stores yet.
@@ -254,6 +314,7 @@ class Guard:
         if self._primary is None:
             self._primary = await self._connect(address)
             self._address, self._connected_at = address, now
+            self._next_reserve_at, self._is_login_refused = -inf, False
             self._verified = False  # a DRaaS server that saw no guard may have withdrawn the limit
             # Forget a decision that is also in the folder, so that `_follow_decision` applies it to the new session.
             self._going_on = "" if self._folder.going_on(self._clock.now()) else self._going_on
@@ -299,8 +360,11 @@ class Guard:
         for pid in wanted.evict:
             await primary.evict(pid)
         earlier = list(self._links)
-        for _ in range(max(wanted.count - count, len(wanted.evict))):
+        for _ in range(wanted.count - count):
             self._links.append(await primary.stand_in(wanted.name))
+        with suppress(ThreefoldError):  # these only keep the evicted standbys from returning to their places
+            for _ in range(len(wanted.evict) - (len(self._links) - len(earlier))):
+                self._links.append(await primary.stand_in(wanted.name))
         if new := self._links[len(earlier) :]:
             shown = await self._until_shown(primary, new)
             self._learn()
@@ -349,7 +413,7 @@ class Guard:
         if self._going_on == "limit" and not self._folder.going_on(self._clock.now()):
             self._save(lambda: self._folder.set_going_on("limit"))
         self._recorder.set_order(
-            Order(tuple(self._periods), confirms=True, is_copy=self._is_copy, waited_s=self._waited_s)
+            Order(periods=tuple(self._periods), confirms=True, is_copy=self._is_copy, waited_s=self._waited_s)
         )
         self._report("work goes on unprotected", level="error", cause=cause, hint="threefold status")
 

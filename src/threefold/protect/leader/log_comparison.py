@@ -39,6 +39,7 @@ from threefold.protect.leader.continuity import (
 )
 from threefold.protect.leader.log_init import Log
 from threefold.protect.leader.spool_manager import SpoolFile, SpoolManager
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.production.origin import FIRST_SERVER, server_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
@@ -387,7 +388,8 @@ async def wal_of_primary(dsn: str, clock: Clock, begin: Lsn, end: Lsn, timeline:
     Raises MissingFile if the primary has removed that WAL, and Unavailable if the stream ended early.
     """
     wal = bytearray()
-    async with await ReplicationLink.connect(dsn, application_name="threefold look", clock=clock) as link:
+    connecting = ReplicationLink.connect(dsn, application_name="threefold look", clock=clock, displaces=RESERVE_SESSION)
+    async with await connecting as link:
         await link.start_streaming(slot=None, start=begin, timeline=timeline)
         while len(wal) < end - begin:
             got = await link.receive()

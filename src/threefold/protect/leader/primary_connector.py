@@ -14,7 +14,7 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
 from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_comparison import HeldBack
-from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.primary.active_site import RESERVE_SESSION, PrimaryAddress
 from threefold.protect.reports.leader_beacon import read_leader
 
 RECONNECT_S = 0.5
@@ -116,7 +116,7 @@ class PrimaryConnector:
         else:
             dsn = await next_primary_dsn(dsn, self._system_id, self._timeline)
         link = await ReplicationLink.connect(
-            dsn, application_name=self._primary.application_name, clock=self._deps.clock
+            dsn, application_name=self._primary.application_name, clock=self._deps.clock, displaces=RESERVE_SESSION
         )
         try:
             if self._several:

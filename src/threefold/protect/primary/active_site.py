@@ -15,6 +15,11 @@ APPLICATION_NAME: Final = "threefold"
 # The application_name of the guard's session: while it would end a wait, and while it is not allowed to.
 GUARD_SESSION: Final = "threefold guard"
 HELD_GUARD_SESSION: Final = "threefold guard (held back)"
+# The same while PostgreSQL would give it no connection as a standby. Earlier releases take this for "held back".
+UNABLE_GUARD_SESSION: Final = "threefold guard (no WAL sender)"
+# The name of the idle WAL senders that the guard holds (protect/guard/primary.py). All releases count no name with the
+# guard's prefix as a standby, and take the first one in the alphabet for its session.
+RESERVE_SESSION: Final = "threefold guard (reserve)"
 
 
 def slot_name(system: str) -> str:

@@ -126,7 +126,8 @@ class Facts:
     settings: Mapping[str, str]
     overrides: tuple[Override, ...] = ()
     standbys: tuple[StandbyFacts, ...] = ()
-    wal_senders: int = 0
+    wal_senders: int = 0  # without the reserves
+    reserves: int = 0  # the guard's idle WAL senders, which give way to Threefold's other processes
     slots: tuple[str, ...] = ()
     slot: str = "threefold"  # the name of our slot, which may not exist yet
     databases: tuple[DatabaseFacts, ...] = ()

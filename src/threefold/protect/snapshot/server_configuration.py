@@ -20,6 +20,7 @@ from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import rules_database
 from threefold.postgres.sql import SqlLink, read_only_session
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.snapshot.database_needs import read_needs
 from threefold.storage.vault.server_record import (
     CONF,
@@ -211,7 +212,7 @@ async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
     values = {row["name"]: row["value"] or "" for row in rows if not row["of_session"]}
     if hidden:
         async with await ReplicationLink.connect(
-            checked_conninfo(dsn, options=""), application_name=_APPLICATION
+            checked_conninfo(dsn, options=""), application_name=_APPLICATION, displaces=RESERVE_SESSION
         ) as link:
             shown = {name: await link.show(name.lower()) for name in hidden}
         values |= {name: value for name, value in shown.items() if value != hidden[name]}

@@ -45,3 +45,7 @@ def acts_at_the_first_wait() -> Any:
 
 def never_leaves() -> Any:
     return patch.object(policy, "_CALM_S", (1e9, 1e9))
+
+
+def holds_no_reserve() -> Any:
+    return patch.object(Reading, "reserves_wanted", lambda *_: 0)

@@ -25,6 +25,7 @@ from threefold.postgres.replication.primary_shutdown import unless_blocking_shut
 from threefold.postgres.replication.stream_messages import Keepalive, WalData
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.files.watching.observer import ObservedPrimary
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.primary.agent_links import CUT_OFF
 from threefold.protect.production.life import leads_for
 from threefold.protect.production.primary_judgement import read_postmaster
@@ -148,7 +149,9 @@ async def connect(
     server = await next_primary_dsn(dsn, system_id, timeline)
     options = f"{_SENDER_TIMEOUT} {conninfo_to_dict(dsn).get('options', '')}"
     clock = stores.clock
-    connecting = ReplicationLink.connect(make_conninfo(server, options=options), application_name=standby, clock=clock)
+    connecting = ReplicationLink.connect(
+        make_conninfo(server, options=options), application_name=standby, clock=clock, displaces=RESERVE_SESSION
+    )
     async with await connecting as link:
         if await link.show("in_hot_standby") != "off":
             raise Unavailable("the server is a standby, not the primary")
