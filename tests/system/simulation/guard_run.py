@@ -250,6 +250,8 @@ class GuardRun:
     def _returned(self, position: int, began: float) -> None:
         now, self.checker.acks = self._clock.monotonic(), self.checker.acks + 1
         if self._is_stored(position):
+            # A standby can store a commit and then die before PostgreSQL counts it. That wait also begins a period.
+            self._announced |= bool(self._folder.decision) and now - began >= self._limit_s
             return
         self.unprotected += 1
         periods = self._exposed[position] = {each.key for each in self._folder.kept}
