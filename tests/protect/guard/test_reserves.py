@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import signal
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
@@ -105,9 +106,50 @@ async def test_a_snapshot_and_the_draas_server_take_the_wal_senders_of_the_reser
         await _has_reserves(system, 2)
         async with _senders_used_up(here):
             await here.done("snapshot")
+        await _has_reserves(system, 2)
+        async with _senders_used_up(here):
             system.protect.kill()
             await _without_senders(here, "threefold")
             async with _senders_used_up(here):
                 system.protect = await here.protect("--wait")
                 await here.primary.sql(_COMMIT)
                 assert await system.stand_ins() == []
+
+
+async def test_without_any_login_the_cause_and_the_sql_come_first() -> None:
+    async with guarded(files=False) as system:
+        here = system.here
+        _reject(here, "all", "replication")
+        await here.primary.server.stop("fast", timeout=50)
+        await here.primary.server.start()
+        assert await system.protect.ended(120) == 2
+
+        status = await here.status_when(lambda status: status["way_out"])
+        assert "the DRaaS server failed" in status["reasons"][0]["text"]
+        assert "pg_hba.conf" in status["reasons"][0]["text"]
+        assert "guard --now" not in json.dumps(status)
+        alert = await system.alert("fault_began", "guard-not-acting")
+        assert "pg_hba.conf" in alert["summary"]
+        assert alert["hint"].startswith(status["way_out"])
+        assert "guard --now" not in json.dumps(alert)
+        error = await here.refused("guard", "--now")
+        assert "pg_hba.conf" in error["error"]
+        assert error["hint"].startswith(status["way_out"])
+
+        for statement in status["way_out"].partition("on the primary: ")[2].split(";")[:-1]:
+            await here.primary.sql(statement)
+        await here.primary.sql(_COMMIT)
+
+
+async def test_without_a_wal_sender_no_guard_is_offered() -> None:
+    async with guarded(max_wait="forever", files=False) as system:
+        here = system.here
+        system.protect.kill()
+        await _without_senders(here, "threefold")
+        async with _senders_used_up(here):
+            status = await here.status_when(lambda status: status["way_out"])
+            assert "ALTER SYSTEM" in status["way_out"]
+            assert "guard --now" not in status["way_out"]
+            error = await here.refused("guard", "--now")
+            assert "no WAL sender" in error["error"]
+            assert error["hint"].startswith(status["way_out"])

@@ -83,7 +83,17 @@ def _stop_servers(home: Path, output: Output) -> list[str]:
         execute(stop_up(home, SystemClock(), output.note), output)
         stopped = stopped or ["up"]  # it had not started a server yet
     stop(home, holder.standby, output.note)
+    _forget_failures(home)
     return stopped + [name for folder in _copy_folders(home) for name in stop_copies(folder, output.note)]
+
+
+def _forget_failures(home: Path) -> None:
+    """Remove the errors of servers that had failed: they are stopped on purpose now."""
+    from threefold.protect.guard.guard_wiring import start_marks  # noqa: PLC0415 - slow imports
+    from threefold.settings.sections.sections import load  # noqa: PLC0415
+
+    with suppress(ThreefoldError):
+        start_marks(load(home / local_files.SETTINGS)).forget_failure()
 
 
 def _copy_folders(home: Path) -> list[Path]:

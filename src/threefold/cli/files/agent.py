@@ -28,6 +28,8 @@ from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts, read_membership, site_of
 from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
+from threefold.protect.guard.guard_wiring import start_marks
+from threefold.protect.reports.start_marks import STARTED_AFTER_S
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
@@ -139,12 +141,14 @@ def run_agent(given: FilesRunOptions) -> None:
     return_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     agent = partial(agent_of, standby=given.standby, site=given.site, store_all=given.store_all)
-    execute(_run(given, standby, agent), given.output, logs=True, role=CallerRole.URGENT)
+    with start_marks(given.settings).keeping_failure(standby):
+        execute(_run(given, standby, agent), given.output, logs=True, role=CallerRole.URGENT)
     given.output.result({"stopped": True, "standby": standby}, f"the agent {standby} has stopped")
 
 
 async def _run(given: FilesRunOptions, standby: str, agent: Callable[[Components], Agent]) -> None:
     stopped, settings = False, given.settings
+    asyncio.get_running_loop().call_later(STARTED_AFTER_S, start_marks(settings).forget_failure, standby)
     async with LastAlert(settings, standby, lambda: stopped, site_of(settings, given.site).dsn if given.site else None):
         await until_signal(run_reopening(given, agent), hangup=True)
         stopped = True

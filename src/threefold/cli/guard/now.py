@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from contextlib import aclosing, suppress
+from math import inf
 from typing import Final
 
 from rich.markup import escape
@@ -13,11 +14,14 @@ from threefold.cli.guard.options import GuardOptions
 from threefold.features.registered import FEATURES
 from threefold.health.alerts.alerts_wiring import receivers_of
 from threefold.health.rules.health_settings import setup_of
+from threefold.health.rules.judgement import way_out_by_sql
 from threefold.health.status.collector import read_holds
 from threefold.host.serving.guard_recorder import read_knowledge
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.postgres.login_refusal import refusal_of
 from threefold.protect.components import open_unchecked, primary_of
 from threefold.protect.guard.background import guard_is_frozen, start_guard
 from threefold.protect.guard.folder import GuardFolder
@@ -28,10 +32,11 @@ from threefold.protect.guard.policy import Reading
 from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.leader.production_choice import judge_despite
-from threefold.protect.primary.active_site import GUARD_SESSION
+from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION, PrimaryAddress
 from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 40.0
+_UNABLE_S: Final = 8.0  # a guard that expects to fail still tries
 _POLL_S: Final = 0.2
 _UNRECORDED: Final = (
     "Too few stores answer to tell whether another site has taken over. A recovery can warn of this period only if "
@@ -46,7 +51,7 @@ async def go_on_now(given: GuardOptions) -> None:
     output.note("asking the stores and the primary")
     knowledge, answers, works = await _look(settings)
     primary = primary_of(settings, knowledge.dsn)
-    async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold decision")) as session:
+    async with aclosing(await _open_session(primary)) as session:
         reading = await session.read()
         if deposed := knowledge.deposed(reading.server):
             hint = "its commits would be lost: stop the application here, and see `threefold status`"
@@ -65,6 +70,16 @@ async def go_on_now(given: GuardOptions) -> None:
     )
     while os.getpid() == 1 and is_running(guard_files(settings)):  # the end of a container would end the guard
         await SystemClock().sleep(1.0)
+
+
+async def _open_session(primary: PrimaryAddress) -> Session:
+    """Log in to the primary. The hint of a refused login begins with the way out that needs none."""
+    try:
+        return await Session.open(primary.dsn, primary.slot, "threefold decision")
+    except ThreefoldError as error:
+        if (refusal := refusal_of(error)) and (refusal.is_lasting or refusal.is_full):
+            error.hint = Remedy.of_steps(way_out_by_sql(), error.hint)
+        raise
 
 
 async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
@@ -95,11 +110,17 @@ async def _hand_over(given: GuardOptions, session: Session, first: Reading) -> N
         start_guard(files, given.config)
     given.output.note("waiting until commits return")
     deadline = clock.monotonic() + _TIMEOUT_S
+    unable_since = inf
     while clock.monotonic() < deadline:
         reading = await session.read()
         returns = _has_moved(reading, first) if reading.waiting else await session.shows(GUARD_SESSION)
         if returns or not files.going_on(clock.now()):  # the latter: the protection is back
             return
+        is_unable = await session.shows(UNABLE_GUARD_SESSION)
+        unable_since = min(unable_since, clock.monotonic()) if is_unable else inf
+        if clock.monotonic() - unable_since > _UNABLE_S:
+            hint = Remedy.of_steps(way_out_by_sql(), Remedy(Command("check").quoted, " shows why"))
+            raise Unavailable("the guard gets no WAL sender, so it cannot confirm commits", hint=hint)
         await clock.sleep(_POLL_S)
     raise Unavailable(
         f"commits still wait after {_TIMEOUT_S:g} s",

@@ -10,8 +10,9 @@ from threefold.cli.shared.common import execute
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.memory_file import memory_file
 from threefold.kernel.process.child_process import python_command
-from threefold.protect.guard.guard_wiring import guard_files, plan_of
+from threefold.protect.guard.guard_wiring import guard_files, plan_of, start_marks
 from threefold.protect.guard.process_lock import take_lock
+from threefold.protect.reports.start_failure import GUARD
 from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 
@@ -21,8 +22,9 @@ def guard(given: GuardOptions) -> None:
 
         execute(go_on_now(given), given.output, role=CallerRole.URGENT)
         return
-    plan = plan_of(given.settings, given.config)
-    lock = execute(take_lock(guard_files(given.settings), SystemClock()), given.output)
+    with start_marks(given.settings).keeping_failure(GUARD):
+        plan = plan_of(given.settings, given.config)
+        lock = execute(take_lock(guard_files(given.settings), SystemClock()), given.output)
     handed = memory_file("plan", inheritable=True)  # it has the role's password, which no argument or variable may show
     os.write(handed, plan.encode())
     os.lseek(handed, 0, os.SEEK_SET)

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 from threefold.cli.protect.options import ProtectOptions
-from threefold.cli.shared.serve_systems import serve_systems
+from threefold.cli.shared.serve_systems import MonitoredWork, serve_systems
 from threefold.features.cost.price_table import terms_of
 from threefold.features.desk.desk_feeder import DeskFeeder
 from threefold.features.drill.reports.stored_reports import StoredReports
@@ -29,7 +29,6 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.process.child_process import python_command
-from threefold.kernel.process.start_mark import mark_start
 from threefold.kernel.report import log_event
 from threefold.protect.components import (
     Components,
@@ -39,6 +38,7 @@ from threefold.protect.components import (
     open_parts,
     write_requests,
 )
+from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.leader.agent_process import AgentProgram, keep_agent
 from threefold.protect.leader.background_tasks import StartTask, background_tasks
 from threefold.protect.leader.draas_server import protect as protect_until
@@ -65,8 +65,20 @@ def protect(given: ProtectOptions) -> None:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
     snapshot_turn = asyncio.Lock()
     work = partial(_protect, snapshot_turn, take_over=given.take_over, waits=given.wait, stays=given.all_systems)
-    serve_systems("protect", work, given)
+    if given.all_systems:
+        serve_systems("protect", partial(_keeping_failure, work), given)
+    else:
+        with start_marks(given.settings).keeping_failure(APPLICATION_NAME):
+            serve_systems("protect", work, given)
     given.output.result({"stopped": True}, "stopped")
+
+
+async def _keeping_failure(
+    work: MonitoredWork, monitors: Monitors, found: Settings, config: Path, stop: asyncio.Event
+) -> None:
+    """Do the work of one of several systems, and leave its error for `threefold status`."""
+    with start_marks(found).keeping_failure(APPLICATION_NAME):
+        await work(monitors, found, config, stop)
 
 
 def agent_of(found: Settings, config: Path) -> AgentProgram | None:
@@ -155,9 +167,8 @@ async def _protect(
     clock, report = SystemClock(), log_event
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
     name = found.system.name
-    start = {
-        "the mark of the start": partial(mark_start, found.folder, name, partial(_has_started, monitors, name), clock)
-    }
+    has_started = partial(_has_started, monitors, name)
+    start = {"the mark of the start": partial(start_marks(found).show_start, APPLICATION_NAME, has_started, clock)}
     checks = partial(leader_checks, config)
     reopened_for: Membership | None = None
     async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents | start, clock, report):

@@ -90,6 +90,7 @@ def offers_for(status: ProtectionStatus, *, guard_allowed: bool) -> Offers:
     can_fail_over = readable and not under_way and ready_standby(status.sites) is not None
     can_recover = readable and not under_way and (lost or not _answers(status))
     can_go_on = guard_allowed and bool(status.assessment.way_out) and not under_way and not lost
+    can_go_on = can_go_on and not (status.commits and status.commits.is_guard_unable)
     switch, remedy = status.sites.switches.newest, _remedy(status)
     by_urgency = (  # each offer, whether it is possible, and whether the state calls for it
         (FAIL_OVER, can_fail_over, lost),

@@ -9,10 +9,11 @@ from typing import Final
 from threefold.health.alerts.notifier import Notifier
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.monitor import faults
+from threefold.health.monitor import faults, guard_faults
 from threefold.health.rules.health_settings import setup_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.postgres.login_refusal import is_refusal, refusal_of
 from threefold.protect.components import open_parts, primary_of
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import APPLICATION_NAME, PrimaryAddress
@@ -49,7 +50,14 @@ class LastAlertSender:
                     await self._send(notifier)
 
     async def _send(self, notifier: Notifier) -> None:
-        state = await self._without_successor(primary_of(self._settings, self._dsn))
+        try:
+            state = await self._without_successor(primary_of(self._settings, self._dsn))
+        except ThreefoldError as error:
+            # With a limit, the guard says this, and knows whether it can still act.
+            is_unguarded = self._standby == APPLICATION_NAME and self._settings.system.max_wait is None
+            if is_unguarded and refusal_of(error) and is_refusal(error):
+                await notifier.announce(guard_faults.locked_out(error.message, error.hint))
+            raise
         if state is None:
             return
         if notifier.grouping and self._standby != APPLICATION_NAME:

@@ -17,8 +17,8 @@ from threefold.health.requirements.queries import judge, query_primary, try_repl
 from threefold.health.requirements.recovery_machine import check_machines
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin, Severity
-from threefold.kernel.process.start_mark import is_starting
 from threefold.protect.components import Components, active_site_reader, primary_of
+from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.leader.site_paths import spool_of
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.settings.sections.sections import Settings
@@ -70,7 +70,7 @@ async def _primary(parts: Components, features: HealthFeatures, primary: Primary
         snapshot_interval=interval,
         agents=tuple({each.standby for each in parts.settings.files}),
         awaited=primary.agents,
-        is_starting=is_starting(parts.settings.folder, parts.settings.system.name),
+        is_starting=start_marks(parts.settings).is_starting(),
     )
     findings += judge_cluster(facts, sync=sync, us=primary.application_name, awaited=primary.agents)
     if facts.manager is not None:

@@ -12,7 +12,7 @@ from math import isinf
 from typing import Final
 
 from threefold.health.monitor.system_condition import SystemCondition
-from threefold.health.rules.judgement import Setup, missing_guard
+from threefold.health.rules.judgement import Setup, missing_guard, way_out_by_sql
 from threefold.health.rules.protection import Commits
 from threefold.kernel.output.finding import (
     ANY_ORIGIN,
@@ -26,7 +26,7 @@ from threefold.kernel.output.finding import (
 from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, ManualPage, Remedy
 from threefold.kernel.output.words import duration, exact_duration
-from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION
+from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, UNABLE_GUARD_SESSION
 from threefold.protect.primary.agent_links import agent_command
 from threefold.protect.primary.commit_wait import PrimaryState
 from threefold.protect.snapshot.damaged_pages import KnownDamage
@@ -101,9 +101,8 @@ def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Findi
             origin=Origin.AGENT,
             explained_by=WHAT_STOPS_AN_AGENT,
         )
-    ended = replace(
-        ended, remedy=Remedy.of_steps(Remedy("start it again: ", start), setup.way_out), blocks_commits=True
-    )
+    way_out = way_out_by_sql(primary.manager) if primary.guard == UNABLE_GUARD_SESSION else setup.way_out
+    ended = replace(ended, remedy=Remedy.of_steps(Remedy("start it again: ", start), way_out), blocks_commits=True)
 
     if setup.limit_s is not None and primary.guard == GUARD_SESSION:
         effect = f": commits wait for {exact_duration(setup.limit_s)}, then work goes on unprotected"

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
+from threefold.health.rules.judgement import way_out_by_sql
 from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Origin, Severity, Trait
 from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, Remedy
@@ -65,6 +66,20 @@ def unlimited(reason: str, way_out: str) -> Finding:
         plain_cause=plain_terms(reason),
     )
     return refusal.extended("commits wait without a limit: ")
+
+
+def locked_out(refusal: str, remedy: str) -> Finding:
+    """Return the finding that the primary refuses the logins of both the DRaaS server and the guard."""
+    cause = Finding(
+        UNLIMITED,
+        Severity.CRITICAL,
+        refusal,
+        Remedy.of_steps(way_out_by_sql(), remedy),
+        origin=Origin.SERVICE,
+        blocks_commits=True,
+        plain_cause=plain_terms(refusal),
+    )
+    return cause.within(after="; so commits wait without a limit")
 
 
 def left_open(open_faults: Collection[str], *, protected: bool) -> Iterator[Finding]:

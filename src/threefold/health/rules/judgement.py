@@ -13,6 +13,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
+from threefold.health.rules.failed_starts import with_failed_starts, with_guards_failure
 from threefold.health.rules.files_condition import SetCondition, with_files
 from threefold.health.rules.full_line import current_line, line_finding, without_busy_agents, without_planned_lag
 from threefold.health.rules.protection import (
@@ -31,9 +32,13 @@ from threefold.kernel.output.words import exact_duration
 from threefold.postgres.host_choice import HostState, conflict
 from threefold.protect.applications.acceptance import accepts
 from threefold.protect.applications.left_out import LEFT_OUT, LeftOut
-from threefold.protect.primary.active_site import GUARD_SESSION
+from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION
+from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in, waiting_for
+from threefold.protect.primary.manager_advice import NAMES
+from threefold.protect.primary.manager_advice import hint as change_hint
 from threefold.protect.reports.lost_commits import Loss, loss_reasons
+from threefold.protect.reports.start_failure import StartFailure
 
 _WAITING_S: Final = 2.0  # after a wait this long while another fault exists, commits are reported as waiting
 _UNKNOWN_LOSSES: Final = Finding(
@@ -108,6 +113,7 @@ class Core:
     only: Finding | None = None
     held_back: Finding | None = None
     is_starting: bool = False
+    failures: tuple[StartFailure, ...] = ()  # of the servers on this machine
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +165,8 @@ def judge(core: Core, around: Surroundings) -> Health:
     commits = _with_erased_stores(commits, around.erased, core)
 
     # The findings of the checks and the sites, unless the settings accept them.
-    findings = [*around.faults, *filter(None, [missing_guard(core.commits, around.setup)])]
+    no_guard = with_guards_failure(missing_guard(core.commits, around.setup), core.failures)
+    findings = [*around.faults, *filter(None, [no_guard])]
     of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
     accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
     faults = [each for each in findings if each.is_fault and each not in accepted]
@@ -244,7 +251,11 @@ def missing_guard(commits: Commits, setup: Setup) -> Finding | None:
     if setup.limit_s is None or commits.guard in {None, GUARD_SESSION}:
         return None
     text = f"commits would wait longer than max_wait, {exact_duration(setup.limit_s)}"
-    if commits.guard:
+    if commits.guard == UNABLE_GUARD_SESSION:
+        cause = f"{text}: the guard would get no WAL sender"
+        plain_cause = f"{text}: PostgreSQL has no connection for the service that limits the wait"
+        remedy: str = Command("check")
+    elif commits.guard:
         cause = f"{text}: the guard is held back"
         plain_cause = f"{text}: the service that limits the wait is held back"
         remedy = "its log has the reason"
@@ -280,6 +291,7 @@ def _of_commits(core: Core, full_line: Sequence[Finding], setup: Setup) -> Asses
     )
     if not any(each.id == "stores" and each.severity is Severity.CRITICAL for each in found.reasons):
         found = _with(found, full_line)
+    found = with_failed_starts(found, core.failures, core.commits, core.leader)
     if core.held_back is not None:
         found = Assessment(Protection.UNPROTECTED, False, (core.held_back, *found.reasons))
 
@@ -320,12 +332,22 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
     )
 
     waits_for_us = not goes_on and any(Trait.FOREIGN_WAIT not in each.traits for each in waits)
-    if not (waits_for_us or _has_lost_leader(core)):
+    # Without a login, this process cannot see the commits. They wait if the DRaaS server is absent too.
+    is_absent = any(each.origin is Origin.SERVICE and each.severity is Severity.CRITICAL for each in reasons)
+    may_wait = core.commits.problems is None and core.commits.is_login_refused and is_absent and around.copy is None
+    if not (waits_for_us or may_wait or _has_lost_leader(core)):
         return concluded
+    if core.commits.is_guard_unable:
+        return replace(concluded, way_out=way_out_by_sql(core.commits.manager))
     if setup.limit_s is None or core.commits.guard != GUARD_SESSION:
         return replace(concluded, way_out=setup.way_out)
     by_itself = f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}"
     return replace(concluded, way_out=Remedy.of_steps(by_itself, setup.way_out), goes_on_after_s=setup.limit_s)
+
+
+def way_out_by_sql(manager: Manager | None = None) -> str:
+    """Return the advice for waiting commits where the guard cannot act. It needs no login of Threefold's role."""
+    return Remedy("to let waiting commits return, which ends the protection: ", change_hint(manager, {NAMES: ""}))
 
 
 def _blocks_commits(reason: Finding) -> bool:

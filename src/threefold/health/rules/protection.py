@@ -15,6 +15,7 @@ from typing import Any, Final
 from threefold.kernel.output.finding import STORES_OR_DATABASE, WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity, Trait
 from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, Remedy
+from threefold.protect.primary.active_site import UNABLE_GUARD_SESSION
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in, waiting_for
@@ -60,6 +61,14 @@ class Commits:
     manager: Manager | None = None
     guard: str | None = None
     waiting_s: float = 0.0
+    is_login_refused: bool = False  # that of this process
+    are_senders_used_up: bool = False
+
+    @property
+    def is_guard_unable(self) -> bool:
+        """Return whether `threefold guard --now` would fail here, for lack of a login or of a WAL sender."""
+        lacks_sender = self.guard == UNABLE_GUARD_SESSION or (not self.guard and self.are_senders_used_up)
+        return self.is_login_refused or lacks_sender
 
 
 @dataclass(frozen=True, slots=True)

@@ -59,11 +59,11 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine.run_queue import run_queue_wait_s
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.process.start_mark import is_starting
 from threefold.postgres.host_choice import HostState
 from threefold.postgres.hosts import has_several
 from threefold.protect.components import Components, open_unchecked, primary_of
 from threefold.protect.files.wiring.files_rows import coverage_of
+from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.primary_judgement import too_few_stores
@@ -272,7 +272,9 @@ class _Queries:
         if _has_no_epoch(seen) and sites.active is not None and primary_answers:
             core = replace(core, held_back=await self._before_deadline(self._held_back(dsn), None))
         # A server that is held back has its own finding, which names the older processes.
-        core = replace(core, is_starting=not core.held_back and is_starting(settings.folder, settings.system.name))
+        marks = start_marks(settings)
+        core = replace(core, is_starting=not core.held_back and marks.is_starting())
+        core = replace(core, failures=marks.failures(self._clock))
 
         findings = await checked if checked else ()
         answers: dict[object, Any] = {fact: await self._answer(fact) for fact in self._features.facts}

@@ -14,6 +14,7 @@ from typing import Final
 from threefold.health.rules.protection import Commits, LeaderSeen, StoreSeen
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.machine.machine_id import process_state
+from threefold.postgres.login_refusal import is_refusal, refusal_of
 from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.primary.commit_wait import PrimaryState, problems
 from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
@@ -65,13 +66,23 @@ def commits_seen(
         found = Commits(
             current, "", since if unchanged else None, state.agent_links, state.wanted_names(), state.manager
         )
-        return replace(found, guard=state.guard, waiting_s=state.waiting_s)
+        return replace(
+            found, guard=state.guard, waiting_s=state.waiting_s, are_senders_used_up=state.are_senders_used_up
+        )
+    is_login_refused = refusal_of(primary) is not None and is_refusal(primary)
     if last_report is None or last_report.answered_s is None or age is None:
-        return Commits(None, primary.message)
+        return Commits(None, primary.message, is_login_refused=is_login_refused)
     answered_s = last_report.answered_s + age
     if answered_s <= _MAX_ANSWER_AGE_S and (last_report.problems or isinstance(primary, BadInput)):
-        return Commits(last_report.problems, primary.message, since, last_report.agents, guard=last_report.guard)
-    return Commits(None, primary.message, answered_s)
+        return Commits(
+            last_report.problems,
+            primary.message,
+            since,
+            last_report.agents,
+            guard=last_report.guard,
+            is_login_refused=is_login_refused,
+        )
+    return Commits(None, primary.message, answered_s, is_login_refused=is_login_refused)
 
 
 def _with_lags(state: PrimaryState, leader: LeaderStatus | None, seen: LeaderSeen | None) -> PrimaryState:

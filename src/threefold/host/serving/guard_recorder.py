@@ -20,6 +20,7 @@ from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor import guard_faults
 from threefold.health.rules.files_condition import awaited_backlog
 from threefold.health.rules.health_settings import setup_of
+from threefold.health.rules.judgement import way_out_by_sql
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Origin
@@ -27,17 +28,19 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, open_unchecked, primary_of, with_members
 from threefold.protect.guard.folder import Period
-from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder, store_addresses
+from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder, start_marks, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.guard.records import GuardRecords, is_stored, knowledge_of
 from threefold.protect.guard.watch import Order
+from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.production.life import seems_elsewhere
 from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.production.stored_chain import StoredChain, records_on
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import SILENCE_S, find_leader, read_leader
+from threefold.protect.reports.start_failure import StartFailure
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.period_keys import place_of
@@ -243,11 +246,19 @@ class GuardRecorder:
             elif order.periods and not unended:
                 left = any(map(self._is_superseded, (each.key for each in order.periods)))
                 await notifier.announce(guard_faults.period_ended(caught_up=not left))
-            if order.refusal:
-                hint = _DEPOSED_HINT if order.is_deposed else self._way_out
+            if order.refused_login and (failure := self._failure_of_server()):
+                await notifier.announce(guard_faults.locked_out(order.refused_login, failure.hint))
+            elif order.refusal:
+                way_out = way_out_by_sql() if order.is_unable else self._way_out
+                hint = _DEPOSED_HINT if order.is_deposed else way_out
                 await notifier.announce(guard_faults.unlimited(order.refusal, hint))
             elif order.confirms:
                 await notifier.announce(guard_faults.LIMITED_AGAIN)
+
+    def _failure_of_server(self) -> StartFailure | None:
+        """Return the error of this machine's DRaaS server. One that is still connected would confirm the commits."""
+        failures = start_marks(self._settings).failures(self._clock)
+        return next((each for each in failures if each.process == APPLICATION_NAME), None)
 
     async def _seen_in_stores(self) -> str:
         """Say what the stores show about a period's cause, or return "". The guard itself sees only the primary."""

@@ -6,6 +6,7 @@
     {system}.periods     the periods whose end the stores do not have yet
     {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
     {system}.log         the log of a guard that was started in the background
+    failed-*.json        the errors of servers that have failed (protect/reports/start_marks.py)
     .spare/              room for these files on a full disk (kernel/disk/spare_files.py)
 
 Without the folder, a guard acts only after it has read the stores once.

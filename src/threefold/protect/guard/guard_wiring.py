@@ -11,6 +11,7 @@ from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.plan import GuardPlan
 from threefold.protect.primary.active_site import slot_name
+from threefold.protect.reports.start_marks import StartMarks
 from threefold.settings.sections.sections import Settings, read_tables
 from threefold.storage.stores.address import is_loopback
 
@@ -21,6 +22,11 @@ def guard_folder(settings: Settings) -> Path:
 
 def guard_files(settings: Settings) -> GuardFolder:
     return GuardFolder(guard_folder(settings), settings.system.name, settings.system.dsn)
+
+
+def start_marks(settings: Settings) -> StartMarks:
+    """Return the marks of the system's starts. They use the guard's folder, which every system has a name for."""
+    return StartMarks(settings.folder, settings.system.name, guard_folder(settings))
 
 
 def is_known_not_production(settings: Settings) -> bool:

@@ -67,6 +67,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
          WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
        (SELECT (pg_current_wal_lsn() - '0/0')::int8 WHERE NOT pg_is_in_recovery()) AS wal_end,
+       a.wal_senders >= current_setting('max_wal_senders')::int AS are_senders_used_up,
        a.asked, a.checker, a.guard, a.waiting_s, {maintenance.IN_THE_WAY} AS in_the_way,
        (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
           FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
@@ -79,6 +80,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
          WHERE w.state IS NOT NULL AND NOT starts_with(w.application_name, %(guard)s)) AS senders
   FROM (SELECT coalesce(bool_or(application_name = ANY(%(waking)s)), false) AS asked,
+               count(*) FILTER (WHERE backend_type = 'walsender') AS wal_senders,
                max(pid) FILTER (WHERE application_name = %(checker)s) AS checker,
                min(application_name) FILTER (WHERE starts_with(application_name, %(guard)s)) AS guard,
                -- A subscription's worker has no statement. Without track_activities, no session has either time.
@@ -287,6 +289,7 @@ def _state(row: dict[str, Any], primary: PrimaryAddress, manager: Manager | None
         manager=manager,
         guard=row["guard"] or "",
         stand_in=any(each.stands_in for each in senders),
+        are_senders_used_up=row["are_senders_used_up"],
         waiting_s=row["waiting_s"] or 0.0,
     )
 

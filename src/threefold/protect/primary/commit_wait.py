@@ -130,6 +130,7 @@ class PrimaryState:
     manager: Manager | None = None
     guard: str = ""
     stand_in: bool = False
+    are_senders_used_up: bool = False  # max_wal_senders
     waiting_s: float = 0.0
 
     @property

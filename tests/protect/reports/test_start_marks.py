@@ -1,0 +1,70 @@
+"""A server that fails leaves its error for `threefold status`, until it starts or is stopped."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+
+import pytest
+
+from tests.support.sites.guarded import guarded
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.protect.reports.start_marks import StartMarks
+
+
+def _fail(marks: StartMarks, error: Exception) -> None:
+    with pytest.raises(type(error)), marks.keeping_failure("threefold"):
+        raise error
+
+
+def _messages(marks: StartMarks) -> list[str]:
+    return [each.message for each in marks.failures(SystemClock())]
+
+
+def test_an_unexpected_error_is_kept_without_its_text(tmp_path: Path) -> None:
+    marks = StartMarks(tmp_path, "crm", tmp_path / "guard")
+    _fail(marks, ValueError("password=secret"))
+    assert _messages(marks) == ["unexpected error: ValueError"]
+    assert _messages(StartMarks(tmp_path, "other", tmp_path / "guard")) == []
+    with marks.keeping_failure("threefold"):
+        pass
+    assert _messages(marks) == []
+
+
+def test_a_service_keeps_its_error_in_its_runtime_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    runtime = tmp_path / "run" / "threefold-protect@crm"
+    runtime.mkdir(parents=True)
+    marks = StartMarks(tmp_path, "crm", tmp_path / "read-only" / "guard")
+    with monkeypatch.context() as in_service:
+        in_service.setenv("RUNTIME_DIRECTORY", str(runtime))
+        _fail(marks, BadInput("invalid key"))
+    monkeypatch.setattr("threefold.protect.reports.start_marks._RUN", runtime.parent)
+    assert _messages(marks) == ["invalid key"]
+
+
+@pytest.mark.slow
+async def test_the_status_begins_with_the_errors_of_the_servers_that_do_not_start() -> None:
+    async with guarded(max_wait="forever") as system:
+        here = system.here
+        for process in (system.agent, system.protect):
+            process.signal(signal.SIGTERM)
+            await process.ended(120)
+        key = here.home / "master.key"
+        key.rename(here.home / "away")
+        errors = [await here.refused("protect"), await here.refused("files", "run")]
+        (here.home / "away").rename(key)
+
+        status = await here.status_when(lambda status: "failed" in status["reasons"][0]["text"])
+        for reason, error in zip(status["reasons"], errors, strict=False):
+            assert reason["text"].endswith(f"failed: {error['error']}")
+            assert reason["hint"] == error["hint"]
+        assert not any("stopped" in each["text"] for each in status["reasons"])
+        assert status["nobody_can_save"]
+
+        system.protect = await here.protect("--wait")
+        system.start_agent()
+        await here.status_when(lambda status: status["protection"] == "protected")
+        system.protect.signal(signal.SIGTERM)
+        await system.protect.ended(120)
+        await here.status_when(lambda status: any("was stopped" in each["text"] for each in status["reasons"]))
