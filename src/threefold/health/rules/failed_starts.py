@@ -1,38 +1,65 @@
-"""Puts the error with which a server on this machine has ended in front of its consequences. Pure."""
+"""Names the error with which a server on this machine has ended, where a finding reports its absence. Pure."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
-from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection
+from threefold.health.rules.files_condition import SetCondition, absent_agent
+from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection, about_server
 from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.plain_terms import plain_terms
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.reports.start_failure import GUARD, StartFailure
 
+_SEE_LOG: Final = "see its log"
 _SAME_END_S: Final = 60.0  # a failing DRaaS server writes its last beacon just before it ends
 
 
-def with_failed_starts(
-    assessment: Assessment, failures: Sequence[StartFailure], commits: Commits, leader: LeaderSeen | None
+def with_servers_failure(
+    assessment: Assessment, failures: Sequence[StartFailure], leader: LeaderSeen | None
 ) -> Assessment:
-    """Begin with the errors of the DRaaS server and the files agents that still do not work.
-
-    The DRaaS server's error replaces the reason that it is stopped, silent or starting.
-    """
-    failed = {each.id: each for each in reversed(list(_findings(failures, commits, leader)))}
-    if not failed:
+    """Begin with the error of a DRaaS server that does not work yet, in place of "stopped", "silent" or "starting"."""
+    failure = _failure_of(APPLICATION_NAME, failures)
+    if failure is None or _has_led_since(leader, failure):
         return assessment
-    first = sorted(failed.values(), key=lambda each: each.origin is not Origin.SERVICE)
-    others = (each for each in assessment.reasons if each.id not in failed)
-    return replace(assessment, protection=Protection.UNPROTECTED, protected=False, reasons=(*first, *others))
+    failed = about_server(
+        Severity.CRITICAL,
+        f"failed: {failure.message}",
+        failure.hint or _SEE_LOG,
+        since_s=failure.age_s,
+        origin=Origin.SERVICE,
+        traits=(Trait.ENDED,),
+    )
+    failed = replace(failed, plain_cause=f"Threefold failed: {plain_terms(failure.message)}")
+    others = (each for each in assessment.reasons if each.id != failed.id)
+    return Assessment(Protection.UNPROTECTED, False, (failed, *others))
+
+
+def with_agents_failure(files: SetCondition, failures: Sequence[StartFailure], commits: Commits) -> SetCondition:
+    """Name the error of a set's absent agent, in place of "stopped" or "not connected"."""
+    standby = files.wanted.standby
+    failure = _failure_of(standby, failures)
+    if failure is None or files.runs is not False:
+        return files
+    if commits.problems and commits.since_s is not None and commits.since_s < failure.age_s - _SAME_END_S:
+        return files  # an agent has worked since
+    agent = f"the files agent {standby}"
+    failed = absent_agent(
+        standby,
+        f"{agent} failed: {failure.message}",
+        failure.hint or _SEE_LOG,
+        plain_why=f"{agent} failed: {plain_terms(failure.message)}",
+    )
+    return replace(
+        files, faults={kind: failed if each.id == failed.id else each for kind, each in files.faults.items()}
+    )
 
 
 def with_guards_failure(absent: Finding | None, failures: Sequence[StartFailure]) -> Finding | None:
     """Add its cause to the finding that no guard is connected."""
-    failure = next((each for each in failures if each.process == GUARD), None)
+    failure = _failure_of(GUARD, failures)
     if absent is None or failure is None:
         return absent
     return replace(
@@ -43,27 +70,8 @@ def with_guards_failure(absent: Finding | None, failures: Sequence[StartFailure]
     )
 
 
-def _findings(failures: Sequence[StartFailure], commits: Commits, leader: LeaderSeen | None) -> Iterator[Finding]:
-    """Yield a finding for each failure that nothing newer has made obsolete."""
-    for each in failures:
-        if each.process == APPLICATION_NAME and not _has_led_since(leader, each):
-            yield _finding("leader", "the DRaaS server", "Threefold", each, Origin.SERVICE)
-        elif each.process not in {APPLICATION_NAME, GUARD} and _is_absent(each.process, commits):
-            agent = f"the files agent {each.process}"
-            yield _finding(f"files-agent/{each.process}", agent, agent, each, Origin.AGENT)
-
-
-def _finding(name: str, subject: str, plain_subject: str, failure: StartFailure, origin: Origin) -> Finding:
-    return Finding(
-        name,
-        Severity.CRITICAL,
-        f"{subject} failed: {failure.message}",
-        failure.hint or "see its log",
-        since_s=failure.age_s,
-        origin=origin,
-        traits=(Trait.ENDED,),
-        plain_cause=f"{plain_subject} failed: {plain_terms(failure.message)}",
-    )
+def _failure_of(process: str, failures: Sequence[StartFailure]) -> StartFailure | None:
+    return next((each for each in failures if each.process == process), None)
 
 
 def _has_led_since(leader: LeaderSeen | None, failure: StartFailure) -> bool:
@@ -71,8 +79,3 @@ def _has_led_since(leader: LeaderSeen | None, failure: StartFailure) -> bool:
     if leader is None:
         return False
     return leader.lives or (leader.age_s is not None and leader.age_s < failure.age_s - _SAME_END_S)
-
-
-def _is_absent(agent: str, commits: Commits) -> bool:
-    """Decide whether the primary was seen without this files agent."""
-    return commits.agents is not None and all(each.name != agent for each in commits.agents)

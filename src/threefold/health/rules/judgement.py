@@ -13,7 +13,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
-from threefold.health.rules.failed_starts import with_failed_starts, with_guards_failure
+from threefold.health.rules.failed_starts import with_guards_failure, with_servers_failure
 from threefold.health.rules.files_condition import SetCondition, with_files
 from threefold.health.rules.full_line import current_line, line_finding, without_busy_agents, without_planned_lag
 from threefold.health.rules.protection import (
@@ -291,7 +291,7 @@ def _of_commits(core: Core, full_line: Sequence[Finding], setup: Setup) -> Asses
     )
     if not any(each.id == "stores" and each.severity is Severity.CRITICAL for each in found.reasons):
         found = _with(found, full_line)
-    found = with_failed_starts(found, core.failures, core.commits, core.leader)
+    found = with_servers_failure(found, core.failures, core.leader)
     if core.held_back is not None:
         found = Assessment(Protection.UNPROTECTED, False, (core.held_back, *found.reasons))
 

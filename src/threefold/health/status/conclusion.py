@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.health.health_feature import HealthFeatures
+from threefold.health.rules.failed_starts import with_agents_failure
 from threefold.health.rules.files_condition import with_lost_data
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import Core, Surroundings, judge
@@ -36,6 +37,8 @@ def concluded(
     erased: Finding | None = None,
 ) -> ProtectionStatus:
     """Add the state and its reasons. With ``recognises``, the status also names the applications without [[files]]."""
+    files = tuple(with_agents_failure(each, core.failures, core.commits) for each in status.files)
+    status = replace(status, files=files)
     coverage = coverage_of(settings.files, settings.system.accept)
     left_out = (*coverage.forgotten_sets(status.stored_sets or ()), *seen.gaps)
     faults = without_measured(
