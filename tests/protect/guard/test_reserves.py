@@ -119,6 +119,8 @@ async def test_a_snapshot_and_the_draas_server_take_the_wal_senders_of_the_reser
 async def test_without_any_login_the_cause_and_the_sql_come_first() -> None:
     async with guarded(files=False) as system:
         here = system.here
+        names = here.primary.server.settings.pop("synchronous_standby_names")  # the command line would override the SQL
+        await here.primary.sql(f"ALTER SYSTEM SET synchronous_standby_names = '{names}'")
         _reject(here, "all", "replication")
         await here.primary.server.stop("fast", timeout=50)
         await here.primary.server.start()
