@@ -20,7 +20,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.hosts import HostWatch
 from threefold.postgres.sql import read_only_session
 from threefold.protect.files.rows.row_queries import on_primary
-from threefold.protect.guard.primary import Session
+from threefold.protect.guard.guard_session import Session
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import GUARD_SESSION, PrimaryAddress
 from threefold.protect.production.primary_judgement import read_postmaster

@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, primary_of
-from threefold.protect.guard.primary import Session
+from threefold.protect.guard.guard_session import Session
 from threefold.protect.guard.records import catches_up
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.intake import StoreIntake

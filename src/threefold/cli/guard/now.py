@@ -26,10 +26,10 @@ from threefold.protect.components import open_unchecked, primary_of
 from threefold.protect.guard.background import guard_is_frozen, start_guard
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.guard.guard_process import guard_pid
+from threefold.protect.guard.guard_session import Session
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
-from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.leader.production_choice import judge_despite
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION, PrimaryAddress

@@ -25,8 +25,8 @@ from threefold.kernel.process.child_process import start_child_async
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.guard.folder import DETACHED, GuardFolder
+from threefold.protect.guard.guard_session import Session
 from threefold.protect.guard.plan import GuardPlan
-from threefold.protect.guard.primary import Session
 from threefold.protect.guard.watch import Guard
 from threefold.protect.primary.active_site import HELD_GUARD_SESSION
 

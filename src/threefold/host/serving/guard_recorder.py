@@ -28,9 +28,9 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, open_unchecked, primary_of, with_members
 from threefold.protect.guard.folder import Period
+from threefold.protect.guard.guard_session import Session
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder, start_marks, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
-from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.guard.records import GuardRecords, is_stored, knowledge_of
 from threefold.protect.guard.watch import Order

@@ -17,9 +17,9 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components
+from threefold.protect.guard.guard_session import Session
 from threefold.protect.guard.guard_wiring import guard_files, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
-from threefold.protect.guard.primary import Session
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.guard.records import GuardRecords, knowledge_of
 from threefold.protect.leader.production_choice import judge_despite, standing_reason

@@ -12,7 +12,7 @@ such connection, may end that period as soon as the real standbys have reached t
 guard dies, commits wait again: its fault never weakens the protection.
 
 What keeps the DRaaS server from logging in would also keep the guard out. So while all is well, it opens its
-connections in advance. These *reserves* are idle until step 2 needs them (primary.py).
+connections in advance. These *reserves* are idle until step 2 needs them (guard_session.py).
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _UNREACHABLE_S: Final = 5.0  # a primary that is away for this long may have bee
 
 
 class Link(Protocol):
-    """A connection on which the guard acts as a standby. `StandInLink` in primary.py implements it."""
+    """A connection on which the guard acts as a standby. `StandInLink` in guard_session.py implements it."""
 
     name: str
     pid: int
@@ -68,7 +68,7 @@ class Link(Protocol):
 
 
 class Primary(Protocol):
-    """The guard's session on the primary. `Session` in primary.py implements it."""
+    """The guard's session on the primary. `Session` in guard_session.py implements it."""
 
     @property
     def reserves(self) -> int:

@@ -17,8 +17,8 @@ GUARD_SESSION: Final = "threefold guard"
 HELD_GUARD_SESSION: Final = "threefold guard (held back)"
 # The same while PostgreSQL would give it no connection as a standby. Earlier releases take this for "held back".
 UNABLE_GUARD_SESSION: Final = "threefold guard (no WAL sender)"
-# The name of the idle WAL senders that the guard holds (protect/guard/primary.py). All releases count no name with the
-# guard's prefix as a standby, and take the first one in the alphabet for its session.
+# The name of the idle WAL senders that the guard holds (protect/guard/guard_session.py). All releases count no name
+# with the guard's prefix as a standby, and take the first one in the alphabet for its session.
 RESERVE_SESSION: Final = "threefold guard (reserve)"
 
 
