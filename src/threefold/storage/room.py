@@ -10,6 +10,9 @@ from dataclasses import dataclass
 from typing import Final
 
 ROOM_HEADER: Final = "x-threefold-room"
+READ_ONLY_HINT: Final = (
+    "see in its kernel's log (dmesg) why its disk is read-only, repair the file system, and mount it writable"
+)
 INODES_HINT: Final = "delete other files on its disk, or enlarge it; `df -i` there shows the inodes"
 _VALUE: Final = re.compile(r"free=([0-9]{1,20}), used=([0-9]{1,20}), reserve=([0-9]{1,20})")
 _INODES: Final = re.compile(r", inodes=([0-9]{1,20}), free_inodes=([0-9]{1,20})")
@@ -31,6 +34,7 @@ class Room:
     keeps_reserve: bool = True  # whether the server itself keeps room for a prune
     inodes: int = 0  # how many files the disk can have; 0 if it has no limit, or does not tell
     free_inodes: int = 0
+    is_read_only: bool = False  # only an SFTP server tells this: the storage server stops on such a disk
 
     @property
     def has_no_inodes(self) -> bool:

@@ -759,7 +759,7 @@ class Session:
 
     def statvfs(self, request: Request) -> Reply:
         disk = os.statvfs(self.tree.path(self.parts(request)))
-        return EXTENDED_REPLY, struct.pack(">11Q", *disk[:8], 0, 0, disk.f_namemax)
+        return EXTENDED_REPLY, struct.pack(">11Q", *disk[:8], 0, disk.f_flag & os.ST_RDONLY, disk.f_namemax)
 
     def _open_listing(self, listing: Iterator[Any]) -> Reply:
         handle = self._new_handle()

@@ -19,6 +19,7 @@ from threefold.cli.store.run import _trouble
 from threefold.cli.up import run
 from threefold.cli.up.options import UpOptions
 from threefold.health.monitor.faults import of_stores
+from threefold.health.rules.protection import StoreSeen
 from threefold.host.init.settings_change import store_secret
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.no_credentials import credential_remedies, credential_warnings
@@ -74,7 +75,8 @@ async def test_the_new_key_is_stored_only_if_the_store_accepts_it(config: Path, 
 
 
 def test_a_store_without_a_key_leads_to_its_replacement(config: Path) -> None:
-    (alert,) = of_stores(SimpleNamespace(store_problems={"S1": "S1 has no credentials"}, set_back=()), ())
+    seen = StoreSeen("S1", "silent", False, None, "S1 has no credentials")
+    (alert,) = of_stores(SimpleNamespace(store_problems={"S1": seen.reason}, set_back=(), stores=(seen,)), ())
     (remedy,) = credential_remedies(load(config))
     assert all("replace-a-store" in each for each in (alert.remedy, remedy))
     add_successor(config, free_port(), "env:NEW")

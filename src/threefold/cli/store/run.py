@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import asdict
+from datetime import datetime
 from typing import Final
 
 from rich.markup import escape
@@ -17,6 +18,8 @@ from threefold.kernel.network.rate_limit import rate_of
 from threefold.kernel.output.words import plural, size
 from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.protect.reports.idle_leader import awake_leader
+from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import Settings
@@ -24,14 +27,14 @@ from threefold.settings.sftp_markers import declare_empty
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses
-from threefold.storage.stores.store import Unknown
+from threefold.storage.stores.store import Unknown, reported_room
 from threefold.storage.vault.chunk_store import Vault
 from threefold.upkeep.lost_data.evidence import of_scrub
 from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 from threefold.upkeep.prune.merged_listing import StoreListing
 from threefold.upkeep.prune.prune_wiring import renewal_of
 from threefold.upkeep.prune.renew import RenewalResult
-from threefold.upkeep.scrub.inventory import Inventory, StoreStatus, take_inventory
+from threefold.upkeep.scrub.inventory import Inventory, StoreStatus, add_refusal, take_inventory
 from threefold.upkeep.scrub.score import FORMULA
 from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
 from threefold.upkeep.scrub.scrub_words import last_scrub, loss, verdict
@@ -120,6 +123,9 @@ async def lock(given: LockOptions) -> None:
 async def status(given: StoreStatusOptions) -> None:
     async with given.open("look") as parts:
         inventory = await take_inventory(parts.all_stores, parts.keyring, parts.clock, parts.health)
+        leader = await _running_leader(parts)
+        for each in inventory.stores:
+            add_refusal(each, reported_room(parts.all_stores[each.name]), leader)
         roles = _roles(parts)
         statuses = await Driver(parts.stores, parts.clock).run(read_store_statuses(tuple(parts.stores)))
     scrub = inventory.scrub
@@ -130,6 +136,15 @@ async def status(given: StoreStatusOptions) -> None:
         "without_log": list(statuses.uninitialised),
     }
     given.output.result(facts, *_status_tables(inventory, roles, given.settings), *_without_log(statuses))
+
+
+async def _running_leader(parts: Components) -> LeaderStatus | None:
+    """Return the leader's report if it is current. An idle leader tries the stores again when it wakes up."""
+    leader = await awake_leader(parts, by_stores=False)
+    if leader is None or leader.state == "stopped":
+        return None
+    age_s = (parts.clock.now() - datetime.fromisoformat(leader.at)).total_seconds()
+    return leader if age_s <= leader.idle_s + LEADER_SILENT_S else None
 
 
 def _without_log(statuses: StoreStatuses) -> list[str]:
@@ -193,6 +208,7 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str], settings: Set
     for each in inventory.stores:
         holds = [each.holds.get(purpose, StoreListing()) for purpose in purposes]
         score = each.score
+        answered = f"{100 * score.answered:.2f} %" if score else ""
         is_scrubbed = each.found or inventory.scrub.objects.get(each.name)
         rows.add_row(
             each.name,
@@ -200,24 +216,29 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str], settings: Set
             str(each.total.objects) + (" [red]?[/]" if each.trouble else ""),
             *(size(held.bytes) for held in holds),
             *(str(each.found.get(what, 0)) if is_scrubbed else "?" for what in ("missing", "damaged")),
-            f"{100 * score.answered:.2f} %" if score else "",
+            "[red]no writes[/]" if each.refusal else answered,
             f"{each.today.p50_ms:.1f} ms",
             f"{each.today.p99_ms:.1f} ms",
             f"{score.score:.0f}" if score else "",
         )
     addresses = {store.name: store.address for store in settings.store if not store.url.startswith(UNKNOWN_BUCKET)}
-    troubles = [line for each in inventory.stores if each.trouble for line in _trouble(each, addresses.get(each.name))]
+    troubles = [line for each in inventory.stores for line in _trouble(each, addresses.get(each.name))]
     score_note = "The score rates answers, speed and damage over 30 days; 100 is the best."
     return [rows, *troubles, last_scrub(inventory.scrub), score_note]
 
 
 def _trouble(store: StoreStatus, address: str | None) -> list[str]:
-    """Say why a store could not be listed, where it is, and what to do."""
-    reason = store.trouble if store.trouble.startswith(store.name) else f"{store.name}: {store.trouble}"
+    """Say why a store could not be listed or takes no writes, where it is, and what to do."""
+    reason = store.trouble or store.refusal
+    if not reason:
+        return []
+    if not reason.startswith(store.name):
+        reason = f"{store.name}: {reason}"
+    effect = "its counts are incomplete" if store.trouble else "it takes no writes"
     cause = f" ({store.cause})" if store.cause else ""
     hint = store.hint or "`threefold check` tests the store, and says what to repair"
     return [
-        f"[red]{escape(reason + cause)}[/], so its counts are incomplete.",
+        f"[red]{escape(reason + cause)}[/], so {effect}.",
         escape(f"  address: {address or 'unknown'}"),
         escape(f"  hint: {hint}"),
     ]

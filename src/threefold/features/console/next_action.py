@@ -136,8 +136,13 @@ def _answers(status: ProtectionStatus) -> bool:
 
 
 def _remedy(status: ProtectionStatus) -> OfferedAction | None:
-    """The console's form of the first hint that has one."""
-    return next((_OF_HINT[each.remedy] for each in status.assessment.reasons if each.remedy in _OF_HINT), None)
+    """Return the console's form of the first remedy that has one. The page of the stores has each store's remedy."""
+    for reason in status.assessment.reasons:
+        if reason.kind in {"store", "stores"}:
+            return STORES
+        if reason.remedy in _OF_HINT:
+            return _OF_HINT[reason.remedy]
+    return None
 
 
 def _needs_drill(status: ProtectionStatus) -> bool:

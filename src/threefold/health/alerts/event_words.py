@@ -9,6 +9,7 @@ from typing import Final
 from threefold.health.monitor.guard_faults import UNLIMITED
 from threefold.health.rules.causes import Event, is_full_disk, is_symptom, what_happened, with_one_restart
 from threefold.health.rules.judgement import Setup
+from threefold.health.rules.protection import by_store
 from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.remedy import Command, Remedy, steps_of
 from threefold.kernel.output.words import exact_duration
@@ -185,7 +186,8 @@ def _remedy(event: Event, setup: Setup) -> str:
     full = next((each for each in event.findings if each.kind == "store-room"), None)
     if event.origin is Origin.STORES and cause.id != ERASED:
         check = Remedy("check the network and the stores; ", Command("store status").quoted, " shows the error of each")
-        return Remedy(full.remedy if full else check, f". {_BY_ITSELF}")
+        own = by_store({each.id.partition("/")[2]: each.remedy for each in event.findings if each.kind == "store"})
+        return Remedy(full.remedy if full else own or check, f". {_BY_ITSELF}")
     if event.origin is Origin.DATABASE:
         check = Remedy("check that PostgreSQL runs, then run ", Command("check").quoted)
         return Remedy(check, ". If its data is lost, follow the recovery sheet.")

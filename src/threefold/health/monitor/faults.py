@@ -13,7 +13,7 @@ from typing import Final
 
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.judgement import Setup, missing_guard, way_out_by_sql
-from threefold.health.rules.protection import Commits
+from threefold.health.rules.protection import Commits, remedy_of_store
 from threefold.kernel.output.finding import (
     ANY_ORIGIN,
     STORES_OR_DATABASE,
@@ -123,13 +123,14 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
     problems = condition.store_problems
     if problems is None:
         return
+    remedies = {each.name: remedy_of_store(each) for each in condition.stores}
     for name, problem in problems.items():
         if problem and name in condition.set_back:
             text = f"store {name} was set back to an older state, and counts again once it is refilled"
             remedy = "wait: Threefold refills it by itself"
             yield Finding(_STORE + name, Severity.WARNING, text, remedy, explained_by=(Origin.STORES,))
         elif problem:
-            yield _unavailable_store(name, problem)
+            yield _unavailable_store(name, problem, remedies[name])
         else:
             yield Finding(_STORE + name, Severity.OK, f"store {name} is available again")
     for fault in open_faults:
@@ -137,13 +138,11 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
             yield Finding(fault, Severity.OK, f"store {name} is no longer one of the system's stores")
 
 
-def _unavailable_store(name: str, problem: str) -> Finding:
+def _unavailable_store(name: str, problem: str, remedy: str) -> Finding:
     """Report a store that does not count for commits. ``problem`` is its error, as the leader reports it."""
-    status = Command("store status")
-    remedy: str = status
     if NO_CREDENTIALS in problem:
         replace_it = Remedy("if it is lost, replace it (", ManualPage(REPLACE_PAGE), ")")
-        remedy = Remedy(replace_it, ". Otherwise ", status.quoted, " says how to give its key")
+        remedy = Remedy(replace_it, ". Otherwise ", Command("store status").quoted, " says how to give its key")
     return Finding(
         _STORE + name,
         Severity.WARNING,

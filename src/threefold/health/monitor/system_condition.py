@@ -47,6 +47,7 @@ class SystemCondition:
     health: Health
     store_problems: Mapping[str, str] | None = None
     set_back: tuple[str, ...] = ()
+    stores: tuple[StoreSeen, ...] = ()
 
     @property
     def assessment(self) -> Assessment:
@@ -91,7 +92,14 @@ def condition_of(
 
     wrote_s = {name: age - status.paused_s for name, age in status.accepted_s.items()}
     stores = tuple(
-        StoreSeen(line.name, line.state, line.state != "silent", wrote_s.get(line.name), line.reason)
+        StoreSeen(
+            line.name,
+            line.state,
+            line.state != "silent",
+            wrote_s.get(line.name),
+            line.reason,
+            remedy=status.remedies.get(line.name, ""),
+        )
         for line in status.stores
         if line.state not in _NOT_MEMBERS
     )
@@ -105,7 +113,9 @@ def condition_of(
         upgrade=upgrade,
     )
     set_back = tuple(store.name for store in stores if store.name in status.set_back and store.takes_writes)
-    return SystemCondition(judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back)
+    return SystemCondition(
+        judge(core, around), {store.name: _store_problem(store) for store in stores}, set_back, stores
+    )
 
 
 def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -> Finding | None:

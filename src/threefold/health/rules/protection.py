@@ -7,14 +7,14 @@ unknown, and is shown with the time of the last observation; it never counts as 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
 from threefold.kernel.output.finding import STORES_OR_DATABASE, WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity, Trait
 from threefold.kernel.output.plain_terms import plain_terms
-from threefold.kernel.output.remedy import Command, Remedy
+from threefold.kernel.output.remedy import Command, FreeText, Remedy, commands_of
 from threefold.protect.primary.active_site import UNABLE_GUARD_SESSION
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.cluster_manager import Manager
@@ -106,7 +106,7 @@ class StoreSeen:
 
     ``state`` is what the leader reported. ``answers`` means that the store has just answered this process. ``wrote_s``
     is the seconds since it accepted a write, and None if that is unknown. For ``skipped_s`` of them, the leader has
-    spared it and tried no write.
+    spared it and tried no write. ``remedy`` is the hint that came with ``reason``, if the store's adapter gave one.
     """
 
     name: str
@@ -115,6 +115,7 @@ class StoreSeen:
     wrote_s: float | None
     reason: str = ""
     skipped_s: float = 0.0
+    remedy: str = ""
 
     @property
     def takes_writes(self) -> bool:
@@ -303,7 +304,7 @@ def _of_leader(
             "its clock differs from the clock here", "synchronise the clocks of both machines (NTP)"
         )
     elif leader.age_s <= LEADER_SILENT_S:
-        yield from _of_state(leader, commits, may_wait=may_wait)
+        yield from _of_state(leader, stores, commits, may_wait=may_wait)
     elif leader.unasked:
         idle = _unknown_whether_it_runs("it was idle, and is asked through the primary", Command("check"))
         yield replace(idle, since_s=leader.age_s)
@@ -380,14 +381,16 @@ def _commits_need_leader(commits: Commits) -> bool:
     return commits.problems is not None and all(effect_of(each) in _HELD_BACK for each in commits.problems)
 
 
-def _of_state(leader: LeaderSeen, commits: Commits, *, may_wait: bool) -> Iterator[Finding]:
+def _of_state(
+    leader: LeaderSeen, stores: tuple[StoreSeen, ...], commits: Commits, *, may_wait: bool
+) -> Iterator[Finding]:
     """Yield the reason for a running leader that reports another state than streaming."""
     why = f" ({leader.reason})" if leader.reason else ""
     too_few = Finding(
         "stores",
         Severity.CRITICAL,
         f"too few stores answer{why}",
-        _STORE_STATUS,
+        _remedy_of_stores(stores),
         origin=Origin.STORES,
         plain_cause=f"too few stores answer{plain_terms(why)}",
     )
@@ -436,7 +439,7 @@ def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], *, may_
         "stores",
         Severity.CRITICAL,
         count + "; ".join(each.cause for each in faults),
-        _STORE_STATUS,
+        _remedy_of_stores(stores),
         since_s=min((each.since_s or 0.0 for each in faults), default=None),
         origin=Origin.STORES,
         failed_stores=tuple(name for each in faults for name in each.failed_stores),
@@ -464,13 +467,35 @@ def _of_store(store: StoreSeen) -> Finding:
         f"store/{store.name}",
         Severity.WARNING,
         f"{store.name} {problem}{why}",
-        _STORE_STATUS,
+        remedy_of_store(store),
         since_s=store.wrote_s,
         explained_by=(Origin.STORES,),
         failed_stores=() if store.answers and store.takes_writes else (store.name,),
         traits=(Trait.BEHIND,) if store.counts else (),
         plain_cause=f"{store.name} {plain_problem}{plain_why}",
     )
+
+
+def remedy_of_store(store: StoreSeen) -> str:
+    """Return the remedy that a store's adapter has given for its fault, or else the command that shows more."""
+    if not store.remedy:
+        return _STORE_STATUS
+    return store.remedy if commands_of(store.remedy) else FreeText(store.remedy)
+
+
+def _remedy_of_stores(stores: Iterable[StoreSeen]) -> str:
+    """Say what solves the faults of all stores that do not count for commits."""
+    return by_store({each.name: remedy_of_store(each) for each in stores if not each.counts}) or _STORE_STATUS
+
+
+def by_store(remedies: Mapping[str, str]) -> str:
+    """Join the remedies of several stores in one line, each one once. Returns "" if no adapter has given one."""
+    names: dict[str, list[str]] = {}
+    for store, remedy in remedies.items():
+        names.setdefault(remedy, []).append(store)
+    if names.keys() <= {_STORE_STATUS}:
+        return ""
+    return Remedy.joined("; ", (Remedy(f"{', '.join(stores)}: ", remedy) for remedy, stores in names.items()))
 
 
 def says_more(store: str, reason: str) -> bool:

@@ -117,8 +117,10 @@ def stores_seen(
                 write_ages.append((_written_at(leader) - _written_at(beacons[name])).total_seconds() + age)
         silent = isinstance(answer, Unknown) and not _is_only_late(answer, leader, write_ages)
         reason = line.reason if line else ""
+        remedy = leader.remedies.get(name, "") if leader else ""
         if isinstance(answer, Unknown):
             reason = answer.reason
+            remedy = answer.hint
         result.append(
             StoreSeen(
                 name=name,
@@ -127,6 +129,7 @@ def stores_seen(
                 wrote_s=min(write_ages, default=None),
                 reason=reason,
                 skipped_s=skipped_s,
+                remedy=remedy,
             )
         )
     return tuple(result)

@@ -377,6 +377,7 @@ class LeaderBeacon:
             rpo_seconds=round(oldest, 3),
             puts_per_store=dict(self._deps.puts()),
             stores=self._voters.lines(self._writes, now),
+            remedies=self._voters.remedies(self._writes),
             memory_bytes=self._process.memory_info().rss,
             site=self._active.site,
             switch=self._active.switch,

@@ -434,6 +434,10 @@ class Voters:
         state = "joining" if self._deps.membership.is_joint else "learner"
         return (*lines, StoreLine(self._joining.name, state, 0, 0, 0.0, 0.0, self._joining.reason))
 
+    def remedies(self, writes: StoreWrites) -> dict[str, str]:
+        """Return what solves the fault of each store, where that is known. As in `lines`, the log's error is first."""
+        return writes.hints() | {name: queue.hint for name, queue in self._appender.queues.items() if queue.hint}
+
     def _line(self, name: str, refusal: str, now: float) -> StoreLine:
         """Describe one store for the beacon. ``refusal`` says why it has accepted no beacon recently, if so."""
         creates = self._deps.health.latency(name, StoreOperation.CREATE, now)

@@ -38,6 +38,8 @@ from threefold.protect.reports.stored_findings import (
     facts_record,
     finding_from,
     finding_record,
+    remedy_from,
+    remedy_record,
     with_facts,
     with_facts_of_text,
 )
@@ -67,7 +69,7 @@ _LATER: Final = "+"  # the key in ``puts_per_store`` of the fields that the firs
 _LATER_FIELDS: Final = ("commits", "accepted_s", "voters", "part", "snapshot_pending", "history")
 # These are later fields too, and are stored only if they are set.
 PACE_FIELDS: Final = ("idle_s", "paused_s", "is_sparse", "spared", "skipped_s")
-_OPTIONAL_FIELDS: Final = ("line", "bundled", "receipts", "set_back", "keeping", "barred")
+_OPTIONAL_FIELDS: Final = ("line", "bundled", "receipts", "set_back", "keeping", "barred", "remedies")
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,6 +134,7 @@ class LeaderStatus:
     set_back: Sequence[str] = ()  # a later field: the stores that are filled, because they returned to an older state
     keeping: tuple[Kept, ...] = ()  # a later field: what each store keeps; empty before the first probe
     barred: Finding | None = None  # a later field: why a catch-up keeps this server from leading, as in ``reason``
+    remedies: Mapping[str, str] = field(default_factory=dict)  # a later field: what solves each store's ``reason``
 
     @property
     def waits_for_line(self) -> bool:
@@ -175,6 +178,7 @@ def _barred_from(record: Mapping[str, Any]) -> Finding | None:
 def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     """Encrypt a leader's status as its beacon, in a layout that the first version of Threefold can read too."""
     record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
+    record["remedies"] = {name: remedy_record(each) for name, each in status.remedies.items()}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in PACE_FIELDS if (value := record.pop(name))}
     later |= {name: value for name in _OPTIONAL_FIELDS if (value := record.pop(name))}
@@ -214,6 +218,7 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
         record["line"] = LineReport(**known_fields(LineReport, record["line"]))
     record["keeping"] = tuple(Kept(**known_fields(Kept, each)) for each in record.get("keeping", ()))
     record["checks"] = from_record(record.get("checks", {}))
+    record["remedies"] = {name: remedy_from(each) for name, each in record.get("remedies", {}).items()}
     record["barred"] = _barred_from(record)
     return LeaderStatus(**known_fields(LeaderStatus, record))
 

@@ -21,7 +21,7 @@ class StoreWrites:
         """Start with no beacon accepted by any store. ``began`` is the monotonic time of the epoch's start."""
         self._began = began
         self._accepted: dict[str, float] = {}
-        self._refusals: dict[str, str] = {}
+        self._refusals: dict[str, Unknown] = {}
         self._skipped_s: dict[str, float] = {}
 
     def record(self, stores: Mapping[str, object], answers: Mapping[str, None | Unknown], now: float) -> None:
@@ -33,7 +33,7 @@ class StoreWrites:
                 self._refusals.pop(name, None)
                 self._skipped_s.pop(name, None)
             else:
-                self._refusals[name] = answer.reason
+                self._refusals[name] = answer
 
     def may_skip(self, name: str, now: float) -> bool:
         """Decide whether this store can do without the next beacon: it has a recent one, and two others keep pace."""
@@ -54,7 +54,11 @@ class StoreWrites:
         """Return why a store has accepted no beacon for more than `STALE_S`, or "" if it has accepted one."""
         if now - self._accepted.get(name, self._began) - self._skipped_s.get(name, 0.0) <= STALE_S:
             return ""
-        return self._refusals.get(name, "")
+        return self._refusals[name].reason if name in self._refusals else ""
+
+    def hints(self) -> dict[str, str]:
+        """Return what solves the fault of each store that has refused its last beacon, where that is known."""
+        return {name: answer.hint for name, answer in self._refusals.items() if answer.hint}
 
     def ages(self, now: float) -> dict[str, float]:
         """Return the seconds since each store last accepted a beacon, if it ever did, without the `skipped` time."""

@@ -73,6 +73,16 @@ def with_facts(finding: Finding, facts: Mapping[str, Any] | None) -> Finding:
     )
 
 
+def remedy_record(remedy: str) -> dict[str, Any]:
+    """Convert a remedy that belongs to no finding yet, such as the hint of a store's answer."""
+    return {"text": remedy, "parts": [_part_record(each) for each in parts_of(remedy)]}
+
+
+def remedy_from(record: Mapping[str, Any]) -> str:
+    """Read a result of `remedy_record`."""
+    return _remedy_from(record["parts"], record["text"])
+
+
 def _part_record(part: str) -> str | dict[str, Any]:
     match part:
         case Command():

@@ -268,6 +268,7 @@ class Appender:
     def _back_off(self, queue: SendQueue, answer: Answer, now: float) -> None:
         """Record a failed request, and pause the store's queue. Each pause in a row is twice as long, up to a limit."""
         queue.reason = answer.reason if isinstance(answer, Unknown) else ""
+        queue.hint = answer.hint if isinstance(answer, Unknown) else ""
         queue.failures += 1
         self.third.end()
         if now >= queue.retry_at:  # requests that were in flight together fail together, and count as one failure
@@ -338,7 +339,7 @@ class Appender:
         """Record that a store has ``item``, and advance `settled` and `covered` as far as the copies allow."""
         queue.failures = queue.pauses = 0
         queue.retry_at = 0.0
-        queue.reason = ""
+        queue.reason = queue.hint = ""
         item.on.add(store)
         self.receipts.note(store, item, self.covered)
         # Only the oldest entry can advance `settled`: the log ends at the first slot that a take-over seals.

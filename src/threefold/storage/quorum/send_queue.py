@@ -77,6 +77,7 @@ class SendQueue:
     missing: int = 0  # objects that the store lacks and that left the queue; protect/leader/fill.py copies them
     dropped_bytes: int = 0  # the size of the missing objects that left the queue because it was full
     reason: str = ""  # the last error, for messages
+    hint: str = ""  # what solves the last failed request, if the store's adapter knows it
 
     def add(self, item: QueuedObject, max_bytes: int) -> None:
         """Queue a new object, and drop the oldest settled ones while the queue has more than ``max_bytes``."""

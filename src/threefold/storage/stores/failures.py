@@ -38,6 +38,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from threefold.kernel.network.racing import FirewallRefusal
+from threefold.kernel.output.remedy import Command, Remedy
 
 _RIGHTS: Final = (
     "the credentials are valid but lack a permission: they need put, get, list and delete under the prefix "
@@ -53,7 +54,9 @@ _BUCKET: Final = (
     "no such bucket at this address: check the name in url, endpoint and region; "
     "Threefold creates no bucket (docs/howto/stores)"
 )
-FULL: Final = "the store is full or its quota is used up: enlarge it, or see what threefold prune can free"
+FULL: Final = Remedy(
+    "the store is full or its quota is used up: enlarge it, or see what ", Command("prune").quoted, " can free"
+)
 _RATE_LIMIT: Final = "the store limits the request rate: try again later; if it persists, check the provider's quotas"
 _SIZE: Final = (
     "the server or a proxy in front of it limits the request size: allow 64 MiB (nginx: client_max_body_size)"

@@ -36,7 +36,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 from threefold.kernel.clock import Clock
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.storage.line.carrier import announce_ports, is_watched
-from threefold.storage.room import Room
+from threefold.storage.room import INODES_HINT, Room
 from threefold.storage.stores.connecting.lookup_timer import LookupTimer
 from threefold.storage.stores.failures import RequestFailure, failure_of, not_connected
 from threefold.storage.stores.frame_stream import FrameStream
@@ -479,6 +479,8 @@ class RemoteStore:
 
     def _unknown(self, failure: RequestFailure) -> Unknown:
         """Convert a failure to the answer Unknown, or one of its subtypes, with the store's name."""
+        if failure.full and self.room and self.room.has_no_inodes:
+            return Full(f"{self._name} has a full disk: its inodes are used up", INODES_HINT)
         if failure.full:
             return Full(f"{self._name} {failure.reason}", failure.hint)
         kind = Unknown

@@ -9,8 +9,11 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
+from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
+from threefold.storage.room import INODES_HINT, READ_ONLY_HINT, Room
+from threefold.storage.stores.failures import FULL
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.upkeep.prune.merged_listing import StoreListing, holdings
@@ -33,6 +36,7 @@ class StoreStatus:
     trouble: str = ""  # why its listing is incomplete
     hint: str = ""  # what makes it answer again, if that is known
     cause: str = ""  # the operating system's error, if it cannot be reached
+    refusal: str = ""  # why it takes no writes although it answers; ``hint`` is then for this
     found: Mapping[str, int] = field(default_factory=dict)  # counts of the last scrub: missing, damaged, mended
     today: Tally = field(default_factory=Tally)
     score: Score | None = None
@@ -76,6 +80,27 @@ async def take_inventory(
         found[name].score = score
         found[name].found = record.counts.get(name, {})
     return Inventory(list(found.values()), record)
+
+
+def add_refusal(status: StoreStatus, room: Room | None, leader: LeaderStatus | None) -> None:
+    """Note why a store takes no writes, which no read shows. ``leader`` is the report of a leader that runs.
+
+    The store's ``room`` tells it without a leader, and also while small writes still fit.
+    """
+    if status.trouble:
+        return
+    name = status.name
+    if room and room.is_read_only:
+        status.refusal, status.hint = f"{name} has a read-only disk", READ_ONLY_HINT
+    elif room and room.has_no_inodes:
+        status.refusal, status.hint = f"{name} has a full disk: its inodes are used up", INODES_HINT
+    elif room and not room.free:
+        status.refusal, status.hint = f"{name} has a full disk", FULL
+    elif leader:
+        for line in leader.stores:
+            if line.name == name and (line.state == "silent" or name in leader.remedies):
+                status.refusal = line.reason or "the leader's writes fail"
+                status.hint = leader.remedies.get(name, "")
 
 
 async def _measure_latency(store: ObjectStore, status: StoreStatus) -> None:

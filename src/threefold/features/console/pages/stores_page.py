@@ -37,6 +37,7 @@ class StoreRow:
     state: StatusLine
     reason: str
     write_ms: float
+    remedy: str = ""
 
 
 def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRow]:
@@ -54,7 +55,8 @@ def rows_of(settings: Settings, status: ProtectionStatus | None) -> list[StoreRo
         reason = (seen.reason if seen else "") or (reported.reason if reported else "")
         write_ms = reported.p50_ms if reported and state.tone is not Tone.BAD else 0.0
         plain = replace(state, lead=store_words(state))
-        rows.append(StoreRow(store.name, store.provider, store.address, plain, reason, write_ms))
+        remedy = seen.remedy if seen and reason else ""
+        rows.append(StoreRow(store.name, store.provider, store.address, plain, reason, write_ms, remedy))
     return rows
 
 

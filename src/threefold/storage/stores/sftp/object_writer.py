@@ -31,7 +31,7 @@ from weakref import WeakSet
 
 from threefold.kernel.clock import Clock
 from threefold.storage.line import carrier
-from threefold.storage.room import INODES_HINT
+from threefold.storage.room import INODES_HINT, READ_ONLY_HINT
 from threefold.storage.stores import failures
 from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.sftp import packets
@@ -180,7 +180,7 @@ class ObjectWriter:
                 self._tested.discard(session)
                 self.spares.discard()  # they may be on a disk that is gone, or may have failed to open
             if isinstance(failure, DiskFailure):
-                await self._raise_if_full(session, failure, len(body))
+                await self._raise_cause(session, failure, len(body))
             raise
 
     async def _test_server(self, session: SftpSession) -> None:
@@ -237,11 +237,13 @@ class ObjectWriter:
         self._folder.written_at = require(found, "find a new file").attributes().modified
         return _Staged(file, path, sync_requests(opened))
 
-    async def _raise_if_full(self, session: SftpSession, failure: DiskFailure, size: int) -> None:
-        """Raise a failure of the kind Full if that explains ``failure``. OpenSSH only says "Failure"."""
+    async def _raise_cause(self, session: SftpSession, failure: DiskFailure, size: int) -> None:
+        """Raise that the disk is read-only or full, if that explains ``failure``. OpenSSH only says "Failure"."""
         folder = self._folder
         with Exchange(session) as exchange:
             folder.note_room(await folder.while_marked(exchange, *folder.room_requests(exchange)))
+        if folder.room and folder.room.is_read_only:
+            raise SftpFailure("has a read-only disk", READ_ONLY_HINT)
         if folder.room and folder.room.has_no_inodes:
             raise SftpFailure("has a full disk: its inodes are used up", INODES_HINT, Full)
         if folder.room and folder.room.free < size + _NEARLY_FULL_BYTES:

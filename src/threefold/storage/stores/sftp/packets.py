@@ -17,6 +17,7 @@ from threefold.storage.room import Room
 HARDLINK: Final = "hardlink@openssh.com"
 FSYNC: Final = "fsync@openssh.com"
 POSIX_RENAME: Final = "posix-rename@openssh.com"
+_READ_ONLY: Final = 0x1  # SSH_FXE_STATVFS_ST_RDONLY in the file PROTOCOL of OpenSSH
 STATVFS: Final = "statvfs@openssh.com"
 CREATE: Final = "create@threefold"
 DIGEST: Final = "digest@threefold"
@@ -149,10 +150,18 @@ class SftpReply:
 
     def room(self) -> Room | None:
         """Return the room that `statvfs` has found, or None if the file system states no size."""
-        _, block_bytes, blocks, _, free_blocks, files, _, free_files = struct.unpack_from(">8Q", self._fields)
+        numbers = struct.unpack_from(">10Q", self._fields)
+        _, block_bytes, blocks, _, free_blocks, files, _, free_files, _, flags = numbers
         if not blocks:
             return None
-        return Room(block_bytes * free_blocks, used=0, keeps_reserve=False, inodes=files, free_inodes=free_files)
+        return Room(
+            block_bytes * free_blocks,
+            used=0,
+            keeps_reserve=False,
+            inodes=files,
+            free_inodes=free_files,
+            is_read_only=bool(flags & _READ_ONLY),
+        )
 
 
 class _Reader:

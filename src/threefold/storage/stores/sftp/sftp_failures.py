@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from threefold.kernel.output.remedy import Command, Remedy, parts_of
 from threefold.storage.stores.sftp.packets import FSYNC, HARDLINK, POSIX_RENAME, SftpReply, Status
 from threefold.storage.stores.store import Obstructed, Trouble, Unknown
 
 # In a hint, {store} stands for the store's name.
-UNMARKED_HINT: Final = (
-    "mount its disk, or correct the path in url. Only if the store is new or its data is lost, run "
-    "`threefold store repair {store} --declare-empty`"
+UNMARKED_HINT: Final = Remedy(
+    "mount its disk, or correct the path in url. Only if the store is new or its data is lost, run ",
+    Command("store repair", "{store}", "--declare-empty").quoted,
 )
 HOST_KEY_HINT: Final = (
     "another machine may be answering at this address. If the server itself shows this key, write it as host_key of "
@@ -45,7 +46,13 @@ class SftpFailure(Exception):
 
     def answer(self, store: str) -> Unknown:
         """Return this failure as the answer of the store with that name."""
-        return self.kind(f"{store} {self.reason}", self.hint.replace("{store}", store))
+
+        def named(part: str) -> str:
+            if isinstance(part, Command):
+                return Command(part.verb, *map(named, part.arguments))
+            return part.replace("{store}", store)
+
+        return self.kind(f"{store} {self.reason}", Remedy(*map(named, parts_of(self.hint))))
 
     def copy(self) -> SftpFailure:
         """Return an equal failure to raise. The traceback of one that is raised again and again would grow."""
@@ -80,7 +87,7 @@ class ObstructedFailure(SftpFailure):
     """One file or folder cannot be used, although the server works."""
 
     def __init__(self, path: str, trouble: Trouble) -> None:
-        hint = "`threefold check` shows the command that repairs it"
+        hint = Remedy(Command("check").quoted, " shows the command that repairs it")
         super().__init__(f"has an entry that {trouble.value}: {path}", hint, Obstructed)
         self.trouble = trouble
 

@@ -24,6 +24,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.network.racing import FirewallRefusal
 from threefold.kernel.network.resolver import numeric
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.storage.stores.address import StoreConfig, server_address
 from threefold.storage.stores.connecting.connection_policy import AttemptOutcome, CallerRole, ConnectionHold
 from threefold.storage.stores.connecting.dialer import AttemptHeld, Dialer
@@ -172,7 +173,7 @@ def _not_tried(hold: ConnectionHold, login: SshLogin, last: SftpFailure | None) 
         if hold.outcome is AttemptOutcome.LOGIN_REFUSED
         else "cannot be reached"
     )
-    return NotTried(reason, "the attempts are paused; to try again now, run `threefold check`")
+    return NotTried(reason, Remedy("the attempts are paused; to try again now, run ", Command("check").quoted))
 
 
 class Handshake(asyncssh.SSHClient):
