@@ -20,7 +20,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.hosts import HostWatch
 from threefold.postgres.sql import read_only_session
 from threefold.protect.files.rows.row_queries import on_primary
-from threefold.protect.guard.guard_session import Session
+from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import GUARD_SESSION, PrimaryAddress
 from threefold.protect.production.primary_judgement import read_postmaster
@@ -58,7 +58,7 @@ def _leader_link(dsn: str) -> closing[PrimaryLink]:
 
 @pytest.mark.parametrize("closed", ["", "postgres", "postgres, template1"])
 async def test_the_owner_copies_renames_and_drops_between_two_polls(closed: str) -> None:
-    async with _shop(closed) as (server, dsn), aclosing(await Session.open(dsn, "slot", "new")) as guard:
+    async with _shop(closed) as (server, dsn), aclosing(await GuardSession.open(dsn, "slot", "new")) as guard:
         assert await _findings(dsn) == (["maintenance-database"] if "template1" in closed else [])
         with _leader_link(dsn) as leader:
             for statements in (
@@ -83,7 +83,11 @@ async def test_lasting_sessions_leave_postgres_when_it_is_dropped() -> None:
             await guard.read()
             await leader.ask(60)
 
-    async with _shop() as (server, dsn), aclosing(await Session.open(dsn, "slot", "guard")) as guard, HostWatch(dsn):
+    async with (
+        _shop() as (server, dsn),
+        aclosing(await GuardSession.open(dsn, "slot", "guard")) as guard,
+        HostWatch(dsn),
+    ):
         monitor = PostgresMonitor(dsn, _CLOCK, _CLOCK.monotonic, may_write=lambda _: True)
         with _leader_link(dsn) as leader:
             tasks = [asyncio.create_task(poll()), asyncio.create_task(monitor.run())]
@@ -99,7 +103,7 @@ async def test_lasting_sessions_leave_postgres_when_it_is_dropped() -> None:
 
 
 async def test_the_guard_sees_a_waiting_commit_that_has_locked_its_database() -> None:
-    async with _shop("postgres") as (server, dsn), aclosing(await Session.open(dsn, "slot", "guard")) as guard:
+    async with _shop("postgres") as (server, dsn), aclosing(await GuardSession.open(dsn, "slot", "guard")) as guard:
         await guard.read()
         await _as_owner(server, "ALTER DATABASE shop RENAME TO renamed")
         await guard.read()
@@ -118,7 +122,7 @@ async def test_a_waiting_commit_that_has_locked_a_catalog_keeps_nobody_from_conf
         work = tasks.create_task(server.sql(statement))
         waiting = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
         await until(lambda: server.sql(waiting, dbname="shop"), "waiting commit")
-        async with aclosing(await Session.open(dsn, "slot", "guard")) as guard:
+        async with aclosing(await GuardSession.open(dsn, "slot", "guard")) as guard:
             assert len((await guard.read()).waiting) == 1
             assert await read_postmaster(dsn)
             stand_in = await guard.stand_in("threefold")

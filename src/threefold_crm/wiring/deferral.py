@@ -14,7 +14,7 @@ from psycopg.conninfo import conninfo_to_dict
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, primary_of
-from threefold.protect.guard.guard_session import Session
+from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.records import catches_up
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.intake import StoreIntake
@@ -89,7 +89,7 @@ async def _log_has_caught_up(parts: Components) -> bool:
     """Whether the stores have all that the primary has committed. False also if that is unknown."""
     with suppress(ThreefoldError):
         primary = (await active_site_reader(parts)()).primary or primary_of(parts.settings)
-        async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold crm")) as session:
+        async with aclosing(await GuardSession.open(primary.dsn, primary.slot, "threefold crm")) as session:
             return await catches_up(await session.read(), session.read, parts.clock)
     return False
 

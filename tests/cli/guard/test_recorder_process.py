@@ -11,8 +11,8 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.waiting import HANG_S, Polls, until
-from threefold.cli.guard import recorder_process
-from threefold.cli.guard.recorder_process import RecorderProcess
+from threefold.cli.guard import resident
+from threefold.cli.guard.resident import RecorderProcess
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.guard.watch import Order
@@ -24,8 +24,8 @@ async def test_an_order_reaches_the_child_although_the_guard_takes_no_further_st
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (received := tmp_path / "received").touch()
-    monkeypatch.setattr(recorder_process, "CHILD", (sys.executable, "-c", COPY, str(received)))
-    monkeypatch.setattr(recorder_process, "_SILENT_S", HANG_S)
+    monkeypatch.setattr(resident, "CHILD", (sys.executable, "-c", COPY, str(received)))
+    monkeypatch.setattr(resident, "_SILENT_S", HANG_S)
     recorder = RecorderProcess(Mock(encode=lambda: b"{}\n"), SystemClock())
 
     def confirms() -> list[bool]:

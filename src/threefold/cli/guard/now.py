@@ -23,14 +23,13 @@ from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.login_refusal import refusal_of
 from threefold.protect.components import open_unchecked, primary_of
-from threefold.protect.guard.background import guard_is_frozen, start_guard
 from threefold.protect.guard.folder import GuardFolder
 from threefold.protect.guard.guard_process import guard_pid
-from threefold.protect.guard.guard_session import Session
+from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
-from threefold.protect.guard.process_lock import is_running
+from threefold.protect.guard.process_lock import guard_is_frozen, is_running, start_guard
 from threefold.protect.leader.production_choice import judge_despite
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION, PrimaryAddress
 from threefold.settings.sections.sections import Settings
@@ -72,10 +71,10 @@ async def go_on_now(given: GuardOptions) -> None:
         await SystemClock().sleep(1.0)
 
 
-async def _open_session(primary: PrimaryAddress) -> Session:
+async def _open_session(primary: PrimaryAddress) -> GuardSession:
     """Log in to the primary. The hint of a refused login begins with the way out that needs none."""
     try:
-        return await Session.open(primary.dsn, primary.slot, "threefold decision")
+        return await GuardSession.open(primary.dsn, primary.slot, "threefold decision")
     except ThreefoldError as error:
         if (refusal := refusal_of(error)) and (refusal.is_lasting or refusal.is_full):
             error.hint = Remedy.of_steps(way_out_by_sql(), error.hint)
@@ -101,7 +100,7 @@ async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
     return known, False, False
 
 
-async def _hand_over(given: GuardOptions, session: Session, first: Reading) -> None:
+async def _hand_over(given: GuardOptions, session: GuardSession, first: Reading) -> None:
     """Tell the guard, start one if necessary, and wait until it has taken the decision. Raises Unavailable."""
     settings, clock = given.settings, SystemClock()
     files = guard_files(settings)

@@ -28,7 +28,7 @@ from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, open_unchecked, primary_of, with_members
 from threefold.protect.guard.folder import Period
-from threefold.protect.guard.guard_session import Session
+from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder, start_marks, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.process_lock import is_running
@@ -196,7 +196,7 @@ class GuardRecorder:
     async def _settle(self, records: GuardRecords, periods: list[Period], declared: Declared) -> set[str]:
         primary = primary_of(self._settings, self._knowledge.dsn)
         with suppress(ThreefoldError):  # the guard logs that the primary does not answer
-            async with aclosing(await Session.open(primary.dsn, primary.slot, _SESSION)) as session:
+            async with aclosing(await GuardSession.open(primary.dsn, primary.slot, _SESSION)) as session:
                 return await records.settle(periods, declared, session.read)
         return set()
 

@@ -17,7 +17,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components
-from threefold.protect.guard.guard_session import Session
+from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.guard_wiring import guard_files, store_addresses
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.process_lock import is_running
@@ -150,7 +150,7 @@ class GuardUpkeep:
         return await self._records.withdraw_limit(declared)
 
     async def _end(self, keys: list[str], primary: PrimaryAddress) -> set[str]:
-        async with aclosing(await Session.open(primary.dsn, primary.slot, "threefold recorder")) as session:
+        async with aclosing(await GuardSession.open(primary.dsn, primary.slot, "threefold recorder")) as session:
             return await self._records.end_periods(keys, session.read)
 
     async def _tell_guard(self) -> None:

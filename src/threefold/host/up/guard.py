@@ -17,9 +17,14 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.process.restart_policy import restart_delay_s
-from threefold.protect.guard.background import guard_is_frozen, start_guard
 from threefold.protect.guard.folder import GuardFolder
-from threefold.protect.guard.process_lock import running_pid, runs_this_version, stop_running
+from threefold.protect.guard.process_lock import (
+    guard_is_frozen,
+    running_pid,
+    runs_this_version,
+    start_guard,
+    stop_running,
+)
 
 _POLL_S: Final = 1.0
 _FROZEN_S: Final = 3.0

@@ -71,7 +71,7 @@ SELECT ARRAY(SELECT concat_ws(' ', pid, query_start) FROM pg_stat_get_activity(N
 _Connection = psycopg.AsyncConnection[dict[str, Any]]
 
 
-class Session:
+class GuardSession:
     """The guard's SQL session on the primary, in which it watches the commits and from which it opens stand-ins.
 
     Where a session may not stay (postgres/maintenance.py), each question has a connection of its own. A replication

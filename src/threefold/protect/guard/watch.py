@@ -68,7 +68,7 @@ class Link(Protocol):
 
 
 class Primary(Protocol):
-    """The guard's session on the primary. `Session` in guard_session.py implements it."""
+    """The guard's session on the primary. `GuardSession` in guard_session.py implements it."""
 
     @property
     def reserves(self) -> int:
