@@ -36,7 +36,7 @@ def test_only_a_new_webhook_gets_grouped_messages(tmp_path: Path, is_new: bool) 
         init(config.parent, "--alert-webhook", hook.url)
     if not is_new:
         config.write_text(config.read_text().replace('webhook_messages = "grouped"\n', ""))
-    set_receivers(config, Unattended(webhook=f"{hook.url}/moved"))
+    set_receivers(config, Unattended(alerts={"webhook": f"{hook.url}/moved"}))
     assert load(config).alerts.is_grouped("webhook") is is_new
     assert load(config).alerts.is_grouped("phone")
 

@@ -99,8 +99,8 @@ def test_a_lost_store_is_skipped_and_gets_no_secret_of_another(tmp_path: Path, m
 
 def test_a_new_receiver_replaces_the_stored_one_and_keeps_the_other_lines(tmp_path: Path) -> None:
     config = recovered(tmp_path, alerts={"webhook": "env:OLD", "secret": "env:KEY"}, calls={"webhook": "env:CALLS"})
-    set_receivers(config, Unattended(webhook="env:FIRST"))
-    set_receivers(config, Unattended(webhook="env:NEW"))
+    set_receivers(config, Unattended(alerts={"webhook": "env:FIRST"}))
+    set_receivers(config, Unattended(alerts={"webhook": "env:NEW"}))
     tables = with_keys_switched_on(config.read_text())
     assert (tables["alerts"], tables["calls"]) == ({"webhook": "env:NEW"}, {"webhook": "env:CALLS"})
 

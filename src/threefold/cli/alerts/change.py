@@ -16,9 +16,11 @@ from threefold.cli.alerts.options import SetOptions
 from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.init.receiver_check import receiver_facts, receiver_lines, tried_heartbeat_lines, try_receivers
 from threefold.cli.init.restart import restart_lines
+from threefold.cli.shared.channel_options import channel_values
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.health.alerts.alerts_wiring import heartbeat_url
+from threefold.health.alerts.channel_kinds import CHANNEL_KINDS
 from threefold.health.alerts.heartbeat import call_heartbeat
 from threefold.host.init.settings_change import set_receivers
 from threefold.host.init.unattended_choices import Unattended, from_options, with_receivers
@@ -82,15 +84,14 @@ def set_alerts(given: SetOptions) -> None:
         given.output.result({"changed": [], "receivers": []}, "Nothing was changed.")
         return
     set_receivers(given.config, chosen)
-    has_receiver = chosen.phone or chosen.webhook or chosen.email
-    reasons = try_receivers(given.config, chosen, given.output) if has_receiver else {}
+    reasons = try_receivers(given.config, chosen, given.output) if chosen.has_receiver else {}
     settings = load(given.config)
     lines = list(receiver_lines(reasons))
-    if chosen.heartbeat:
+    if chosen.alerts.get("heartbeat"):
         reasons["heartbeat"] = execute(_try_heartbeat(settings), given.output)
         lines += tried_heartbeat_lines(settings, reasons["heartbeat"])
     lines += apply_receivers(before, settings, chosen, given.output)
-    if has_receiver and not settings.alerts.faults:
+    if chosen.has_receiver and not settings.alerts.faults:
         given.output.warn("faults is false in the settings: only mass changes are reported")
     given.output.report({"changed": list(chosen.alerts_keys())} | receiver_facts(reasons), *lines)
     if any(reasons.values()):
@@ -111,23 +112,14 @@ async def _try_heartbeat(settings: Settings) -> str:
 
 def _chosen(given: SetOptions) -> Unattended:
     """Return the options, or else the answers from the terminal. Raises BadInput."""
-    chosen = Unattended(
-        phone=given.phone,
-        webhook=given.webhook,
-        email=given.email or (),
-        smtp_server=given.smtp_server,
-        smtp_user=given.smtp_user,
-        heartbeat=given.heartbeat,
-    )
+    chosen = Unattended(alerts=channel_values(given, of_init=False), of_init=False)
     if chosen.alerts_keys():
-        try:
-            return from_options(chosen)
-        except BadInput as error:  # it names the options of `init`
-            raise BadInput(error.message.replace("--alert-", "--"), hint=error.hint.replace("--alert-", "--")) from None
+        return from_options(chosen)
     dialogue = dialogue_of_process()
     if not dialogue.interactive:
+        *flags, last = (kind.key.flag(of_init=False) for kind in CHANNEL_KINDS)
         raise BadInput(
             "a receiver or a heartbeat is required",
-            hint="add --phone, --webhook, --email or --heartbeat, or run the command on a terminal, which asks",
+            hint=f"add {', '.join(flags)} or {last}, or run the command on a terminal, which asks",
         )
     return with_receivers(chosen, dialogue, "unchanged")

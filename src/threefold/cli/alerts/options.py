@@ -1,10 +1,12 @@
 """The options and the help of `threefold alerts`."""
 
+from inspect import Parameter
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
+from threefold.cli.shared.channel_options import with_channel_options
 from threefold.cli.shared.options import (
     Options,
     SystemOptions,
@@ -32,19 +34,9 @@ class SetOptions(SystemOptions, work="change:set_alerts"):
     [bold]Example:[/] threefold alerts set --phone https://ntfy.sh/acme-k7x2m9q4
     """
 
-    phone: Annotated[str | None, typer.Option(help="Send alerts to ntfy, Gotify or Telegram.", metavar="URL")] = None
-    webhook: Annotated[str | None, typer.Option(help="Post alerts to this URL, as JSON.", metavar="URL")] = None
-    email: Annotated[
-        list[str] | None, typer.Option(help="Mail alerts to this address; repeat it for more.", metavar="ADDR")
-    ] = None
-    smtp_server: Annotated[str | None, typer.Option(help="The mail server.", metavar="HOST:PORT")] = None
-    smtp_user: Annotated[
-        str | None, typer.Option(help="Its user. The password is read from SMTP_PASSWORD.", metavar="NAME")
-    ] = None
-    heartbeat: Annotated[
-        str | None,
-        typer.Option(help="Call this URL of a monitor elsewhere while the system is protected.", metavar="URL"),
-    ] = None
+    @classmethod
+    def parameters(cls) -> list[Parameter]:
+        return with_channel_options(super().parameters(), before="config", of_init=False)
 
 
 class TestOptions(SystemOptions, work="run:send_test"):

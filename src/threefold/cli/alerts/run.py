@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 from importlib.resources import files
 
 import typer
@@ -29,9 +28,8 @@ async def send_test(given: TestOptions) -> None:
     if not settings.alerts.faults:
         output.warn("[alerts] faults is false: only mass changes are reported")
     output.note(f"sending to {plural(len(channels), 'receiver')}")
-    is_ntfy = threading.Event()
-    reasons = await send_trial(settings, is_ntfy.set)
-    if is_ntfy.is_set():
+    reasons, is_ntfy = await send_trial(settings)
+    if is_ntfy:
         output.note("ntfy shows a webhook as JSON. For readable alerts, give its address again: threefold alerts set")
     output.report(
         {"receivers": [{"name": name, "delivered": not why, "reason": why} for name, why in reasons.items()]},

@@ -6,7 +6,6 @@ import asyncio
 import os
 import shlex
 from collections.abc import Iterator
-from dataclasses import replace
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -22,6 +21,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.features.crm_plugin import required_crm
 from threefold.features.desk.desk_client import notice_test
+from threefold.health.alerts.channel_kinds import AlertValues
 from threefold.health.alerts.channels import failure_of
 from threefold.host.init.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
 from threefold.host.init.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
@@ -92,12 +92,12 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
 def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dialogue) -> DeskChoices:
     """Check the options, and ask for the missing ones. Raises BadInput."""
     _check_options(given, url)
-    answers = {name: getattr(given, name) or _asked(name, dialogue) for name in _QUESTIONS}
+    answers = {name: getattr(given, name, None) or _asked(name, dialogue) for name in _QUESTIONS}
     if missing := [name for name, answer in answers.items() if not answer]:
         hint = "\n".join(["add:", *(f"  {_option(name):16} {_QUESTIONS[name]}" for name in missing)])
         raise BadInput(f"a desk needs {', '.join(map(_option, missing))}", hint=hint)
     server = _with_port(answers["smtp_server"])
-    user, password = _mail_login(given, dialogue)
+    user, password = _mail_login(unattended.alerts, dialogue)
     mail = {"address": answers["sender"], "name": answers["company"], "smtp_server": server}
     if user:
         mail |= {"smtp_user": user, "smtp_password": local_files.secret_reference(SMTP_PASSWORD_FILE)}
@@ -110,9 +110,9 @@ def _choices(given: InitOptions, url: str, unattended: Unattended, dialogue: Dia
     ports = _ports(given, url)
     stores = stores_of(given.store or [], given.folder.resolve(), dialogue)
     # The site's silence must reach a person, and this alert also tests the mail server for the notices.
-    receivers = unattended.email or [answers["administrator"]]
-    unattended = from_options(replace(unattended, email=receivers, smtp_server=server, smtp_user=None))
-    unattended = completed(replace(unattended, smtp_user=user, smtp_password=password), dialogue)
+    receivers = unattended.alerts.get("email") or [answers["administrator"]]
+    unattended = from_options(unattended.with_alerts(email=receivers, smtp_server=server, smtp_user=None))
+    unattended = completed(unattended.with_alerts(smtp_user=user, smtp_password=password), dialogue)
     return DeskChoices(given.name or "desk", url, desk, mail, stores, ports, unattended, password)
 
 
@@ -148,10 +148,10 @@ def _check_options(given: InitOptions, url: str) -> None:
         raise BadInput("--tls-certificate needs an address that begins with https://")
 
 
-def _mail_login(given: InitOptions, dialogue: Dialogue) -> tuple[str | None, str | None]:
+def _mail_login(given: AlertValues, dialogue: Dialogue) -> tuple[str | None, str | None]:
     """Return the user and the password at the mail server, if it needs a login. Raises BadInput."""
-    user = given.smtp_user
-    if not (user or given.smtp_server):
+    user = given.get("smtp_user")
+    if not (user or given.get("smtp_server")):
         user = dialogue.ask("Its user [no login]")
     if not user:
         return None, None

@@ -22,6 +22,7 @@ from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal_format import moment
+from threefold.health.alerts.channel_kinds import CHANNEL_KEYS
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.for_database.dialogue import Dialogue
@@ -54,7 +55,7 @@ from threefold.settings.sections.toml_tables import OFF, Tables, dotted
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
 
 _FOR_NEW_SYSTEMS = ("database", "files", "application", "role", "max_wait")
-_FOR_ALERTS = ("alert_phone", "alert_webhook", "alert_email", "smtp_server", "smtp_user", "heartbeat")
+_FOR_ALERTS = tuple(key.parameter(of_init=True) for key in CHANNEL_KEYS.values() if key.option)
 _OTHER_FOLDER = "to get the settings from the stores again, choose a new folder"
 _RETRIES = 4  # of a typed passphrase
 _NOT_STORED = (
@@ -89,7 +90,7 @@ class Made:
 
 
 def init_from_stores(given: InitOptions) -> None:
-    if option := next((each for each in (*_FOR_NEW_SYSTEMS, *_FOR_ALERTS) if getattr(given, each)), None):
+    if option := next((each for each in (*_FOR_NEW_SYSTEMS, *_FOR_ALERTS) if getattr(given, each, None)), None):
         raise BadInput(
             f"--{option.replace('_', '-')} is for a new system", hint="omit it: the stores have the settings"
         )

@@ -1,10 +1,12 @@
 """The options and the help of `threefold init`."""
 
+from inspect import Parameter
 from pathlib import Path
 from typing import Annotated, Final
 
 import typer
 
+from threefold.cli.shared.channel_options import with_channel_options
 from threefold.cli.shared.options import (
     AS_OF_HELP,
     CURRENT_FOLDER,
@@ -179,42 +181,6 @@ class InitOptions(Options, work="run:init"):
             rich_help_panel=_FAULTS,
         ),
     ] = None
-    alert_phone: Annotated[
-        str | None,
-        typer.Option(
-            help="Send alerts to ntfy, Gotify or Telegram, such as https://ntfy.sh/TOPIC; or env:NAME or file:PATH.",
-            metavar="URL",
-            rich_help_panel=_FAULTS,
-        ),
-    ] = None
-    alert_webhook: Annotated[
-        str | None,
-        typer.Option(
-            help="Post alerts to this URL, or to env:NAME or file:PATH.", metavar="URL", rich_help_panel=_FAULTS
-        ),
-    ] = None
-    alert_email: Annotated[
-        list[str] | None,
-        typer.Option(help="Mail alerts to this address; repeat it for more.", metavar="ADDR", rich_help_panel=_FAULTS),
-    ] = None
-    smtp_server: Annotated[
-        str | None, typer.Option(help="The mail server for alerts.", metavar="HOST:PORT", rich_help_panel=_FAULTS)
-    ] = None
-    smtp_user: Annotated[
-        str | None,
-        typer.Option(
-            help="Its user. The password is read from SMTP_PASSWORD.", metavar="NAME", rich_help_panel=_FAULTS
-        ),
-    ] = None
-    heartbeat: Annotated[
-        str | None,
-        typer.Option(
-            help="Call this URL while the system is protected, for Healthchecks or Uptime Kuma on another machine. "
-            "It reports the loss of this one. Default: a terminal asks.",
-            metavar="URL",
-            rich_help_panel=_FAULTS,
-        ),
-    ] = None
     passphrase_file: Annotated[
         Path | None, typer.Option(help="Read the recovery passphrase from the first line of this file.", metavar="FILE")
     ] = None
@@ -226,3 +192,7 @@ class InitOptions(Options, work="run:init"):
             metavar="PORT",
         ),
     ] = None
+
+    @classmethod
+    def parameters(cls) -> list[Parameter]:
+        return with_channel_options(super().parameters(), before="passphrase_file", of_init=True, panel=_FAULTS)

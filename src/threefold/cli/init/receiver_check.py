@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -49,11 +48,11 @@ def try_receivers(config: Path, given: Unattended, output: Output) -> dict[str, 
     settings = load(config)
     if not channels_of(settings):
         return {}
-    is_ntfy = threading.Event()
-    reasons = execute(send_trial(settings, is_ntfy.set), output)
-    if is_ntfy.is_set() and given.webhook and not settings.alerts.phone:
+    reasons, is_ntfy = execute(send_trial(settings), output)
+    webhook = given.alerts.get("webhook")
+    if is_ntfy and webhook and not settings.alerts.phone:
         with suppress(BadInput):  # an address with further options stays a webhook
-            as_phone = Unattended(phone=given.webhook)
+            as_phone = Unattended(alerts={"phone": webhook})
             as_phone.check()
             set_receivers(config, as_phone, without=["webhook"])
             return try_receivers(config, as_phone, output)

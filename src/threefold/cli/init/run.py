@@ -10,6 +10,7 @@ from rich.markup import escape
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.init.receiver_check import tried_choices
+from threefold.cli.shared.channel_options import channel_values
 from threefold.features.crm_plugin import required_crm
 from threefold.host.init.create import checked_passphrase, create_home, ports_with, refuse_unless_new
 from threefold.host.init.unattended_choices import Unattended, completed, from_options
@@ -42,8 +43,7 @@ def init(given: InitOptions) -> None:
     output, file = given.output, given.passphrase_file
     own = new_passphrase_from(file, output.warn) if file else passphrase_of_environment()
     passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
-    alerts = given.alert_webhook, given.alert_email or (), given.smtp_server, given.smtp_user
-    unattended = Unattended(given.max_wait, *alerts, heartbeat=given.heartbeat, phone=given.alert_phone)
+    unattended = Unattended(given.max_wait, channel_values(given, of_init=True))
     if given.desk is not None:
         from threefold.cli.init.desk_dialog import init_desk  # noqa: PLC0415 - only with --desk
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import smtplib
+import socket
 import ssl
 from base64 import b64encode
 from collections.abc import Callable
@@ -14,12 +15,15 @@ from email.utils import format_datetime
 from functools import partial
 from pathlib import Path
 
-from threefold.health.alerts.channels import SOCKET_TIMEOUT_S
+from threefold.health.alerts.channels import SOCKET_TIMEOUT_S, AlertReceiver
 from threefold.health.alerts.messages import Message
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.network.tls import client_context
 from threefold.kernel.protocols.mail_login import rejection, with_hint, xoauth2
 from threefold.kernel.protocols.oauth import Tokens
+from threefold.settings.oauth_secrets import credentials_of
+from threefold.settings.sections.sections import Settings
 
 _CA_SETTING = "smtp_ca_file in [alerts]"
 
@@ -112,6 +116,50 @@ class MailServer:
         mail["Auto-Submitted"] = "auto-generated"
         mail.set_content(message.text, cte="7bit" if _is_plain(message.text) else "quoted-printable")
         return mail
+
+
+def receivers(settings: Settings) -> dict[str, AlertReceiver]:
+    """Build a receiver for each address, so that a rejected address does not affect the others."""
+    server = partial(_mail_server, settings, _tokens(settings))
+
+    def read_login() -> None:
+        server()
+        if settings.alerts.oauth:
+            credentials_of(settings, settings.alerts.oauth, None)
+
+    def receiver(address: str) -> AlertReceiver:
+        return AlertReceiver(
+            send=lambda message, now: server().send(address, message, now),
+            try_connection=lambda: server().try_recipient(address),
+            read_secrets=read_login,
+        )
+
+    return {address: receiver(address) for address in settings.alerts.email}
+
+
+def _tokens(settings: Settings) -> Tokens | None:
+    alerts = settings.alerts
+    if alerts.oauth is None or alerts.smtp_user is None:
+        return None
+    credentials = partial(credentials_of, settings, alerts.oauth, alerts.smtp_ca_file)
+    return Tokens(credentials, alerts.smtp_user, "alerts.oauth", SystemClock())
+
+
+def _mail_server(settings: Settings, tokens: Tokens | None) -> MailServer:
+    alerts = settings.alerts
+    host, _, port = (alerts.smtp_server or "").rpartition(":")
+    # A mailbox with OAuth may send only as itself.
+    mailbox = alerts.smtp_user if alerts.oauth and "@" in (alerts.smtp_user or "") else None
+    return MailServer(
+        host=host.strip("[]"),
+        port=int(port),
+        tls=alerts.smtp_tls or ("tls" if port == "465" else "starttls"),
+        ca_file=settings.path(alerts.smtp_ca_file) if alerts.smtp_ca_file else None,
+        sender=alerts.email_from or mailbox or f"threefold@{socket.gethostname()}",
+        user=alerts.smtp_user,
+        password=settings.secret(alerts.smtp_password) if alerts.smtp_password else "",
+        tokens=tokens,
+    )
 
 
 def _is_plain(text: str) -> bool:

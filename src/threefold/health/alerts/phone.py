@@ -11,12 +11,14 @@ import subprocess
 from dataclasses import asdict, dataclass
 from typing import Final
 
-from threefold.health.alerts.channels import SOCKET_TIMEOUT_S
+from threefold.health.alerts.channels import SOCKET_TIMEOUT_S, AlertReceiver
 from threefold.health.alerts.messages import Message
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.http_client import HttpRequest, timed_out, try_connection
 from threefold.kernel.process.child_process import python_command, start_child
-from threefold.kernel.protocols.phone_address import PhoneAddress
+from threefold.kernel.protocols.phone_address import PhoneAddress, phone_address
+from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
+from threefold.settings.sections.sections import Settings
 
 _SENDER: Final = "threefold.health.alerts.phone_sender"
 _SENDER_TIMEOUT_S: Final = 25.0
@@ -56,6 +58,25 @@ class Phone:
                 raise timed_out(_SENDER_TIMEOUT_S) from None
         if sender.returncode:
             raise Unavailable(reason.decode() or f"the sender ended with code {sender.returncode}")
+
+
+def receivers(settings: Settings) -> dict[str, AlertReceiver]:
+    """Build the receiver of [alerts] phone."""
+    address = settings.alerts.phone or ""
+
+    def phone() -> Phone:
+        try:
+            return Phone(phone_address(settings.secret(address) if address.startswith(REFERENCE_PREFIXES) else address))
+        except ValueError as error:
+            reason, _, hint = str(error).partition("; ")
+            raise BadInput(f"invalid [alerts] phone: {reason}", hint=hint) from None
+
+    receiver = AlertReceiver(
+        send=lambda message, _: phone().send(message),
+        try_connection=lambda: phone().try_connection(),
+        read_secrets=phone,
+    )
+    return {"phone": receiver}
 
 
 def notification_of(message: Message) -> dict[str, str]:

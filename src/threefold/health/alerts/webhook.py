@@ -7,12 +7,13 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Final
 
-from threefold.health.alerts.channels import SOCKET_TIMEOUT_S
+from threefold.health.alerts.channels import SOCKET_TIMEOUT_S, AlertReceiver, url_in
 from threefold.health.alerts.messages import Message
 from threefold.health.alerts.webhook_formats import Format, body_of, format_of, is_from_ntfy, refusal_in
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.network.http_client import HttpRequest, send_blocking, try_connection
 from threefold.kernel.protocols.webhook_signature import webhook_headers
+from threefold.settings.sections.sections import Settings
 
 _ANSWER_BYTES: Final = 4096
 
@@ -46,3 +47,20 @@ class Webhook:
             raise Unavailable(f"HTTP status {response.status}, but the answer has {refusal}")
         if self.on_ntfy and is_from_ntfy(response.body):
             self.on_ntfy()
+
+
+def receivers(settings: Settings) -> dict[str, AlertReceiver]:
+    """Build the receiver of [alerts] webhook."""
+    alerts = settings.alerts
+
+    def webhook() -> Webhook:
+        url = url_in(settings, "webhook")
+        secret = settings.secret(alerts.secret) if alerts.secret else None
+        return Webhook(url, secret, alerts.webhook_format, receiver.is_ntfy.set)
+
+    receiver = AlertReceiver(
+        send=lambda message, now: webhook().send(message, now),
+        try_connection=lambda: webhook().try_connection(),
+        read_secrets=webhook,
+    )
+    return {"webhook": receiver}

@@ -6,11 +6,11 @@ import os
 import re
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import tomlkit
 
-from threefold.host.init.from_stores.settings_review import GROUPS
+from threefold.health.alerts.channel_kinds import CHANNEL_KINDS
 from threefold.host.init.from_stores.successor import replace_settings
 from threefold.host.init.unattended_choices import Unattended
 from threefold.kernel import local_files
@@ -21,8 +21,6 @@ from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.sections.desk_section import KEY_FILE
 from threefold.settings.sections.sections import load_tables
 from threefold.settings.sections.toml_tables import off_paths, with_key, without_off
-
-_OF_MAIL_SERVER: Final = ("smtp_tls", "smtp_user", "smtp_password", "oauth")
 
 
 def change_settings(config: Path, text: str, secrets: Mapping[str, str]) -> None:
@@ -55,7 +53,8 @@ def set_receivers(config: Path, given: Unattended, *, without: Collection[str] =
 
     ``without`` names keys to delete. Raises BadInput.
     """
-    deleted = [*without, *(_OF_MAIL_SERVER if given.email else ())]
+    replaced = [kind for kind in CHANNEL_KINDS if given.alerts.get(kind.name)]
+    deleted = [*without, *(key.name for kind in replaced for key in kind.keys if key.is_of_receiver)]
     values = dict.fromkeys(deleted) | given.alerts_keys()
     if _has_had_webhook(text_file.read_text(config)):
         values.pop("webhook_messages", None)  # the receiver may rely on the messages that it has got so far
@@ -90,7 +89,7 @@ def _has_had_webhook(text: str) -> bool:
 
 def _with_alerts(text: str, values: Mapping[str, Any]) -> str:
     """Set keys of [alerts], and delete those whose value is None. Their lines from before a recovery are deleted."""
-    groups = [group.split() for group in GROUPS["alerts"]]
+    groups = [[key.name for key in kind.keys] for kind in CHANNEL_KINDS]
     outdated = [("alerts", key) for group in groups if values.keys() & group for key in group]
     document = tomlkit.parse(without_off(text, outdated))
     for key in values:

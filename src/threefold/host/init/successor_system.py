@@ -24,6 +24,7 @@ from operator import getitem
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.health.alerts.channel_kinds import URL_KEYS
 from threefold.host.init.after_attack_steps import replace_key_command
 from threefold.host.init.create import STORES, building, write_secret
 from threefold.host.init.for_database.dialogue import Dialogue
@@ -40,7 +41,6 @@ from threefold.host.init.from_stores.settings_review import leaves_of, review
 from threefold.host.init.from_stores.waiting_settings import is_asked_for
 from threefold.host.init.key_reach import is_accepted, public_key_of
 from threefold.host.init.settings_change import change_settings
-from threefold.host.init.unattended_choices import URL_KEYS
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.words import together

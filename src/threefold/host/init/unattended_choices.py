@@ -4,47 +4,52 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from pydantic import ValidationError
 
+from threefold.health.alerts.channel_kinds import (
+    CHANNEL_KEYS,
+    CHANNEL_KINDS,
+    HEARTBEAT,
+    MAIL,
+    MESSAGE_KINDS,
+    URL_KEYS,
+    WEBHOOK,
+    AlertValues,
+)
 from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
-from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.parsing.text_file import plain_blanks
-from threefold.kernel.protocols.phone_address import EXAMPLES, names_phone
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES, AlertsSection
 from threefold.settings.sections.values import wait_limit
 
-URL_KEYS: Final = ("phone", "webhook", "heartbeat")
 _PROPOSED: Final = "30s"
-_OPTIONS: Final = {
-    "phone": "--alert-phone",
-    "webhook": "--alert-webhook",
-    "email": "--alert-email",
-    "smtp_server": "--smtp-server",
-    "heartbeat": "--heartbeat",
-}
 
 
 @dataclass(frozen=True, slots=True)
 class Unattended:
     """The user's choices for unattended operation: how long commits wait, and who gets the alerts.
 
-    ``max_wait`` is as the user wrote it; None is no choice, which means "forever". The other fields are for [alerts].
+    ``max_wait`` is as the user wrote it; None is no choice, which means "forever". ``alerts`` has the user's values
+    by their keys in [alerts], with the secrets themselves. ``of_init`` says whose options an error names.
     """
 
     max_wait: str | None = None
-    webhook: str | None = None
-    email: Sequence[str] = ()
-    smtp_server: str | None = None
-    smtp_user: str | None = None
-    smtp_password: str | None = field(default=None, repr=False)
-    heartbeat: str | None = None
-    phone: str | None = field(default=None, repr=False)
+    alerts: AlertValues = field(default_factory=dict, repr=False)
+    of_init: bool = True
+
+    @property
+    def has_receiver(self) -> bool:
+        """Return whether a channel that gets messages is chosen."""
+        return any(self.alerts.get(kind.name) for kind in MESSAGE_KINDS)
+
+    def with_alerts(self, **values: object) -> Unattended:
+        """Change keys of [alerts]. An empty value is no choice."""
+        return replace(self, alerts={**self.alerts, **values})
 
     def system_line(self) -> str:
         """The line for [system], if there is a choice."""
@@ -68,48 +73,52 @@ class Unattended:
         """Validate the choices. Raises BadInput with the name of the invalid option."""
         try:
             wait_limit(self.max_wait)
-            AlertsSection(**self._alerts() | ({"smtp_password": "env:X"} if self.smtp_password else {}))
+            AlertsSection(**self._alerts() | dict.fromkeys(self._passwords(), "env:X"))
         except ValidationError as error:
             problem = error.errors(include_url=False, include_input=False)[0]
-            option = _OPTIONS.get(str(problem["loc"][0]), "") if problem["loc"] else ""
+            key = CHANNEL_KEYS.get(str(problem["loc"][0])) if problem["loc"] else None
+            option = key.flag(of_init=self.of_init) if key and key.option else ""
             reason = problem["msg"].removeprefix("Value error, ")
-            hint = "e-mail needs --alert-email and --smtp-server; a login also --smtp-user and SMTP_PASSWORD"
+            email = MAIL.key.flag(of_init=self.of_init)
+            hint = f"e-mail needs {email} and --smtp-server; a login also --smtp-user and SMTP_PASSWORD"
             raise BadInput(f"invalid {option or 'alerts'}: {reason}", hint="" if option else hint) from None
         except ValueError as error:
             raise BadInput(f"invalid --max-wait: {error}", hint="for example: --max-wait 30s") from None
 
     def _alerts(self) -> dict[str, Any]:
-        plain = self.smtp_server and not self.smtp_user and is_loopback(self.smtp_server)
-        values = {
-            "phone": self.phone,
-            "webhook": self.webhook,
-            "webhook_messages": "grouped" if self.webhook else None,
-            "email": list(self.email),
-            "smtp_server": self.smtp_server,
-            "smtp_tls": "none" if plain else None,  # a relay on this machine rarely has a valid certificate
-            "smtp_user": self.smtp_user,
-            "heartbeat": self.heartbeat,
-        }
-        return {key: value for key, value in values.items() if value}
+        """Return the values for [alerts] in the order of the channels, without the passwords."""
+        values: dict[str, Any] = {}
+        for kind in CHANNEL_KINDS:
+            given = {key.name: self.alerts[key.name] for key in kind.keys if key.option and self.alerts.get(key.name)}
+            if given:
+                values |= {**given, **kind.implied(given)}
+        return values
+
+    def _passwords(self) -> dict[str, str]:
+        return {name: value for name, value in self.alerts.items() if value and CHANNEL_KEYS[name].variable}
 
     def _secret_values(self) -> dict[str, str]:
         urls = {key: url for key, url in self._alerts().items() if key in URL_KEYS}
         found = {key: plain_blanks(url).strip() for key, url in urls.items() if not url.startswith(REFERENCE_PREFIXES)}
-        return found | ({"smtp_password": self.smtp_password} if self.smtp_password else {})
+        return found | self._passwords()
 
 
 def from_options(given: Unattended) -> Unattended:
-    """Add the mail server's password from the environment, and check all. Raises BadInput."""
-    given = replace(given, smtp_password=os.environ.get("SMTP_PASSWORD") if given.smtp_user else None)
-    given = _with_phone_recognised(given)
+    """Add the passwords from the environment, and check all. Raises BadInput."""
+    needed = [key for key in CHANNEL_KEYS.values() if key.variable and given.alerts.get(key.needs)]
+    given = given.with_alerts(**{key.name: os.environ.get(key.variable) for key in needed})
+    given = _with_webhook_recognised(given)
     given.check()
     return given
 
 
-def _with_phone_recognised(given: Unattended) -> Unattended:
-    """Take a webhook at ntfy, Gotify or Telegram as the phone: those show JSON as it is, or refuse it."""
-    if given.webhook and not given.phone and names_phone(plain_blanks(given.webhook).strip()):
-        return replace(given, phone=given.webhook, webhook=None)
+def _with_webhook_recognised(given: Unattended) -> Unattended:
+    """Give a webhook's URL to the channel that recognises it. A phone would show JSON as it is, or refuse it."""
+    url = given.alerts.get(WEBHOOK.name)
+    for kind in MESSAGE_KINDS:
+        is_free = kind.key.is_address and not given.alerts.get(kind.name)
+        if url and is_free and kind.recognises(plain_blanks(url).strip()):
+            return given.with_alerts(**{kind.name: url, WEBHOOK.name: None})
     return given
 
 
@@ -129,18 +138,20 @@ def completed(given: Unattended, dialogue: Dialogue, *, may_limit: bool = True) 
 
 def with_receivers(given: Unattended, dialogue: Dialogue, default: str = "none") -> Unattended:
     """Ask where alerts go, and for a heartbeat, unless that is given. ``default`` says what no answer means."""
-    if not (given.webhook or given.email or given.phone):
-        dialogue.say("Alerts can go to an e-mail address, to a webhook's URL, or to a phone:")
-        for service, example in EXAMPLES.items():
-            dialogue.say(f"  {service:10}{example}")
+    if not given.has_receiver:
+        *offers, last = (f"to {kind.offer}" for kind in MESSAGE_KINDS)
+        dialogue.say(f"Alerts can go {', '.join(offers)}, or {last}:")
+        for kind in MESSAGE_KINDS:
+            for service, example in kind.examples.items():
+                dialogue.say(f"  {service:10}{example}")
         given = _until_valid(dialogue, lambda: _with_receiver(given, dialogue, default))
-    if not given.heartbeat:
+    if not given.alerts.get(HEARTBEAT.name):
         dialogue.say(
             "A lost machine cannot send an alert. So Threefold calls a monitor elsewhere, such as Healthchecks or "
             "Uptime Kuma, which tells you when the calls end."
         )
         question = f"The URL for this heartbeat [{default}]"
-        given = _until_valid(dialogue, lambda: replace(given, heartbeat=_optional(dialogue.ask(question)) or None))
+        given = _until_valid(dialogue, lambda: given.with_alerts(heartbeat=_optional(dialogue.ask(question))))
     return given
 
 
@@ -151,14 +162,8 @@ def _optional(answer: str) -> str:
 
 def _with_receiver(given: Unattended, dialogue: Dialogue, default: str) -> Unattended:
     answer = _optional(dialogue.ask(f"Where do alerts go? [{default}]"))
-    if "://" in answer or "@" not in answer:
-        return _with_phone_recognised(replace(given, webhook=answer or None))
-    server = dialogue.ask("The mail server, as HOST:PORT")
-    user = dialogue.ask("Its user [no login]") or None
-    password = dialogue.ask("Its password", secret=True) if user else None
-    addresses = answer.replace(",", " ").replace(";", " ").split()
-    server = f"{server}:587" if server and ":" not in server else server
-    return replace(given, email=addresses, smtp_server=server, smtp_user=user, smtp_password=password)
+    kind = next((kind for kind in MESSAGE_KINDS if answer and kind.recognises(plain_blanks(answer).strip())), WEBHOOK)
+    return given.with_alerts(**(kind.complete(answer, dialogue.ask) if kind.complete else {kind.name: answer}))
 
 
 def _until_valid(dialogue: Dialogue, ask: Callable[[], Unattended]) -> Unattended:

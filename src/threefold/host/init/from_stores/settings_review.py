@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
+from threefold.health.alerts.channel_kinds import CHANNEL_KINDS
 from threefold.kernel import local_files
 from threefold.kernel.network.loopback import is_loopback
 from threefold.protect.applications.known_applications import presets
@@ -28,7 +29,6 @@ _UNKNOWN: Final = "is unknown to this version"
 
 _WEB: Final = "listen public_url tls_certificate tls_key behind_proxy"
 _BUCKET: Final = "endpoint region access_key_id secret_access_key ca_file allow_http"
-_MAIL: Final = "email email_from smtp_server smtp_tls smtp_ca_file smtp_user smtp_password oauth"
 # By table: the keys that are used unseen. rebuilt_folder.py replaces [keys], [[store]], and the dsn and password of
 # [system].
 HARMLESS: Final = {
@@ -63,7 +63,7 @@ GROUPS: Final = {
     "failover": {"policy": "needs the second site", "spool_dir": _OLD_PLACE},
     "cost": {"prices": _OLD_PLACE},
     "records": {"dsn password": _SENDS, "listen token": _LISTENS, "work_dir": _OLD_PLACE, "audit": _OLD_PLACE},
-    "alerts": {"phone": _SENDS, "webhook webhook_format secret": _SENDS, _MAIL: _SENDS, "heartbeat": _SENDS},
+    "alerts": {" ".join(key.name for key in kind.keys): _SENDS for kind in CHANNEL_KINDS},
     "drill": {"reports": _OLD_PLACE, "work_dir": _OLD_PLACE},
     "drill.plan": {"command command_ports isolate_command": _RUNS, "url port": _SENDS},
     "plan": {_WEB: _LISTENS},

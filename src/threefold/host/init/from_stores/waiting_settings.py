@@ -16,14 +16,13 @@ from typing import Any, Final
 
 import psycopg
 
+from threefold.health.alerts.channel_kinds import CHANNEL_KEYS, URL_KEYS
 from threefold.host.init.from_stores.settings_review import FILE_KEYS, HeldSettings, leaves_of, review
 from threefold.host.init.from_stores.successor import at_server_of
 from threefold.host.init.settings_change import change_settings
-from threefold.host.init.unattended_choices import URL_KEYS
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
-from threefold.kernel.protocols.phone_address import phone_address
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import KeyPath, dotted, off_paths, switched_on, with_keys_switched_on
@@ -31,12 +30,7 @@ from threefold.settings.sections.values import is_address
 from threefold.settings.stored_settings import WITHHELD
 
 _TITLES: Final = {
-    "alerts.phone": "the phone's address for alerts",
-    "alerts.webhook": "the webhook's URL for alerts",
-    "alerts.secret": "the key that signs the webhook",
-    "alerts.heartbeat": "the heartbeat's URL",
-    "alerts.smtp_password": "the mail server's password",
-    "alerts.smtp_ca_file": "the mail server's certificates",
+    **{f"alerts.{name}": key.title for name, key in CHANNEL_KEYS.items() if key.title},
     "records.password": "the password of the database role for undo",
     "crm.password": "the password of the CRM's database role",
     "desk.key": "the emergency desk's key",
@@ -74,7 +68,7 @@ class Secret:
         if self.path[-1] not in URL_KEYS:
             return text_file.stripped(answer)
         url = text_file.plain_blanks(answer).strip()
-        check = phone_address if self.path[-1] == "phone" else is_address
+        check = CHANNEL_KEYS[str(self.path[-1])].check_address or is_address
         try:
             check(url)
         except ValueError as error:
