@@ -18,13 +18,13 @@ from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.cli.store.options import RepairOptions
 from threefold.cli.store.run import repair
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.database_login import DatabaseLogin
-from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.from_stores.given import given_stores
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.log_init import NewLog, open_or_create_log
 from threefold.settings.sections.sections import load
-from threefold.settings.sftp_markers import declare_empty
+from threefold.settings.store_markers import declare_empty
 from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -18,9 +18,9 @@ from tests.support.storage.store_servers import ACCOUNT
 from threefold.cli.init import database_dialog
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database import store_trial
 from threefold.host.init.for_database.database_login import DatabaseLogin
-from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.store_choice import store_at_url, stores_of
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.open_store import open_store

@@ -14,7 +14,7 @@ from tests.support.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.support.plain_output import unwrapped
 from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.shared.output import Output
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.settings_review import review
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.init.settings_change import set_receivers, store_secret

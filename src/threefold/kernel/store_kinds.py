@@ -64,7 +64,7 @@ class StoreKind:
     speaks_s3: bool = False  # it has regions and redirects, and takes Threefold's own requests for locks and versions
     no_versions: str = "Threefold reads no versions on this kind of store"  # the reason, unless it speaks S3
     has_keeper: bool = False  # threefold-sftp can run on its server, and keep what is deleted
-    needs_marker: bool = False  # an empty folder can be an unmounted disk (settings/sftp_markers.py)
+    needs_marker: bool = False  # an empty folder can be an unmounted disk (settings/store_markers.py)
 
     @property
     def is_bucket(self) -> bool:

@@ -6,7 +6,7 @@ import pytest
 
 from threefold.kernel.errors import BadInput
 from threefold.storage.stores.address import ServerAddress, StoreConfig, server_address, shares_objects
-from threefold.storage.stores.sftp.sftp_address import host_keys
+from threefold.storage.stores.sftp.host_keys import host_keys
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ from tests.support.waiting import Polls
 from threefold.cli.init import from_stores
 from threefold.cli.init.prompts import TerminalDialogue
 from threefold.cli.shared.output import Output
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.init.from_stores.successor import point_at_recovered
 from threefold.kernel.crypto.wrapped_keys import Passphrase

@@ -15,7 +15,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
 from threefold.host.init.after_attack_steps import up_command
 from threefold.host.init.create import new_passphrase, refuse_unless_new, store_ports
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.store_trial import Trial, run_trial
 from threefold.host.init.from_stores.successor import at_server_of
 from threefold.host.init.successor_system import (

@@ -25,7 +25,7 @@ from threefold.health.alerts.channel_kinds import AlertValues
 from threefold.health.alerts.channels import failure_of
 from threefold.host.init.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new
 from threefold.host.init.desk_folder import SMTP_PASSWORD_FILE, DeskChoices, creating_desk
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.store_choice import DiskStoreChoice, stores_of
 from threefold.host.init.for_database.store_trial import Trial, run_trial
 from threefold.host.init.key_reach import other_system

@@ -25,7 +25,7 @@ from threefold.cli.shared.terminal_format import moment
 from threefold.health.alerts.channel_kinds import CHANNEL_KEYS
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
 from threefold.host.init.from_stores.rebuilt_folder import draft_of, write_folder

@@ -7,7 +7,7 @@ import textwrap
 from getpass import getpass
 from typing import Final
 
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 
 _WIDTH: Final = 79
 _LABEL: Final = 13

@@ -16,7 +16,7 @@ from rich.markup import escape
 from threefold.cli.init.receiver_check import try_receivers
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.init.from_stores.store_credentials import add_credentials
 from threefold.host.init.from_stores.successor import ROLE_PASSWORD

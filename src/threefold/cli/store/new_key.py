@@ -11,7 +11,7 @@ import tomlkit
 
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import GivenStore
 from threefold.host.init.settings_change import change_settings, store_secret
 from threefold.host.systemd.restart_check import services_lack

@@ -31,7 +31,7 @@ from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.no_credentials import keys_to_enter
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import load
-from threefold.settings.sftp_markers import mark_new_member
+from threefold.settings.store_markers import mark_new_member
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver

@@ -23,7 +23,7 @@ from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatu
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sftp_markers import declare_empty
+from threefold.settings.store_markers import declare_empty
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses

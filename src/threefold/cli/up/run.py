@@ -135,7 +135,7 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
     from threefold.cli.init.prompts import TerminalDialogue  # noqa: PLC0415
     from threefold.cli.init.restart import restart_lines  # noqa: PLC0415 - a complete folder does not need these
     from threefold.cli.init.secrets import SecretQuestions  # noqa: PLC0415
-    from threefold.host.init.for_database.dialogue import Dialogue  # noqa: PLC0415
+    from threefold.host.init.dialogue import Dialogue  # noqa: PLC0415
     from threefold.host.systemd.folder_services import running_services  # noqa: PLC0415
 
     is_running = bool(running_services(home.folder)) or not is_free(home.folder)

@@ -27,7 +27,7 @@ from typing import Any, Final
 from threefold.health.alerts.channel_kinds import URL_KEYS
 from threefold.host.init.after_attack_steps import replace_key_command
 from threefold.host.init.create import STORES, building, write_secret
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.new_folder import HEAD, KEYS, create_stores, store_tables
 from threefold.host.init.for_database.store_choice import (
     DiskStoreChoice,

@@ -20,7 +20,7 @@ from threefold.health.alerts.channel_kinds import (
     WEBHOOK,
     AlertValues,
 )
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import plain_blanks

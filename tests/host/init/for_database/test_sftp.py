@@ -13,7 +13,7 @@ import pytest
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from threefold.host.init.create import write_secret
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.sftp import names_sftp, sftp_store
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.systemd.system_settings import read_folder
@@ -26,7 +26,7 @@ from threefold.settings.no_credentials import store_argument
 from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.toml_tables import to_text
-from threefold.settings.sftp_markers import declare_empty, mark_new_system
+from threefold.settings.store_markers import declare_empty, mark_new_system
 from threefold.settings.stored_settings import WITHHELD, secrets_of, storable_tables
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.store import list_keys

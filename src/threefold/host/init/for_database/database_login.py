@@ -23,7 +23,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.health.requirements.nodes import manager_at
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn

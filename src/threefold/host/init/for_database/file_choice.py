@@ -17,9 +17,9 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database import samples
 from threefold.host.init.for_database.database_login import DatabaseLogin
-from threefold.host.init.for_database.dialogue import Dialogue
 from threefold.host.init.for_database.samples import MAX_FOLLOWED, Lookup, compare
 from threefold.host.init.for_database.store_choice import overlap
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError

@@ -27,7 +27,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from pydantic import ValidationError
 
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.parsing import text_file
@@ -38,7 +38,7 @@ from threefold.settings.sections.store_section import SECRET_FILES, Store, probl
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.connecting.caller import connecting_as
 from threefold.storage.stores.connecting.connection_policy import CallerRole
-from threefold.storage.stores.sftp.sftp_address import host_keys
+from threefold.storage.stores.sftp.host_keys import host_keys
 
 _FORM: Final = "write sftp://USER@HOST/PATH, or with a port sftp://USER@HOST:PORT/PATH"
 _SCHEME: Final = re.compile(r"(sftp|ssh|scp):(?P<slashes>//)?", re.IGNORECASE)

@@ -18,7 +18,7 @@ from urllib.parse import unquote
 from pydantic import ValidationError
 
 from threefold.host.init.create import STORES
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.sftp import absolute_reference, names_sftp, refuse_unknown_keys, sftp_store
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput

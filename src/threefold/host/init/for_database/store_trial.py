@@ -23,7 +23,7 @@ from threefold.health.requirements.activity import (
     read_counters,
 )
 from threefold.host.init.create import BUCKET
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import given_stores, serving_disks
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
@@ -32,7 +32,7 @@ from threefold.protect.leader.log_init import require_separate
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
-from threefold.settings.sftp_markers import mark_new_system
+from threefold.settings.store_markers import mark_new_system
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.server.server_process import create_bucket
 from threefold.storage.stores.address import StoreConfig

@@ -23,7 +23,7 @@ from typing import Final
 from urllib.parse import unquote
 
 from threefold.host.init.create import BUCKET, STORES, free_ports
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.store_choice import remote_store
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock

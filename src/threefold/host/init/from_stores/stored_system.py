@@ -14,7 +14,7 @@ from typing import Final
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.host.init.for_database.dialogue import Dialogue
+from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import GivenStore
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.hardening import keep_out_of_dumps

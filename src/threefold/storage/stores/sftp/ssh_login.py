@@ -29,7 +29,7 @@ from threefold.storage.stores.address import StoreConfig, server_address
 from threefold.storage.stores.connecting.connection_policy import AttemptOutcome, CallerRole, ConnectionHold
 from threefold.storage.stores.connecting.dialer import AttemptHeld, Dialer
 from threefold.storage.stores.failures import BEHIND_FIREWALL, FIREWALL
-from threefold.storage.stores.sftp.sftp_address import HostKey, host_keys
+from threefold.storage.stores.sftp.host_keys import HostKey, host_keys
 from threefold.storage.stores.sftp.sftp_failures import (
     CHANGED_HOST_KEY,
     HOST_KEY_HINT,
