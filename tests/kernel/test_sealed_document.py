@@ -9,23 +9,26 @@ from typing import Any
 
 import pytest
 
+from threefold.features.failover.detection.store_monitor import report_beacon
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import open_object, seal_object
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports import leader_beacon
-from threefold.protect.sites import agent_beacon, monitor_report, switch_steps
+from threefold.protect.sites import agent_beacon, switch_steps
 from threefold.protect.sites.monitor_report import MonitorReport, PostgresObservation, ProbeResult
 from threefold.storage.quorum import announcements, degraded, history_files
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.traffic import request_counts
+from threefold.storage.traffic.traffic_recorder import counts_beacon
 from threefold.storage.vault import delete_intents
 from threefold.upkeep.scrub import scrub_record
 
 KEYRING = Keyring(bytes(range(32)))
 NONCE = bytes(range(12))
 AT = "2026-12-21T12:00:00+00:00"
+SENTINEL = report_beacon("beacons/sentinel-third")
 COUNTS = {"2026-12-21": {("S1", "log entries", StoreOperation.CREATE): request_counts.Count(5, 1, 2, 3)}}
 # By object key: the document.
 DOCUMENTS: dict[str, Any] = {
@@ -33,7 +36,7 @@ DOCUMENTS: dict[str, Any] = {
         3, "w", "host", "m", 7, 9, AT, "streaming", "", 7, 1, Lsn(16), Lsn(32), "sync", 0.0, voters=("S1",)
     ),
     "beacons/agent-office": agent_beacon.SiteAgentStatus(
-        "office", "run", 3, AT, "host", "m", 7, "ok", "active", evidence=["reason"]
+        "office", "run", 3, AT, "host", "m", 7, "ok", "active", evidence=("reason",)
     ),
     "beacons/sentinel-third": MonitorReport(
         "third", "cloud", "run", 4, {"office": PostgresObservation(ProbeResult.OK)}
@@ -52,10 +55,10 @@ DOCUMENTS: dict[str, Any] = {
 }
 ENCODE: dict[str, Callable[[Any], bytes]] = {
     "beacons/leader": lambda status: leader_beacon.encode(status, KEYRING, NONCE),
-    "beacons/agent-office": lambda status: agent_beacon.encode(status, KEYRING, NONCE),
-    "beacons/sentinel-third": lambda report: monitor_report.encode(report, KEYRING, NONCE),
-    "beacons/traffic-protect": lambda record: request_counts.encode(record, "protect", KEYRING, NONCE),
-    "beacons/scrub": lambda record: scrub_record.encode(record, KEYRING, NONCE),
+    "beacons/agent-office": lambda status: agent_beacon.beacon_of("office").encode(status, KEYRING, NONCE),
+    "beacons/sentinel-third": lambda report: SENTINEL.encode(report, KEYRING, NONCE),
+    "beacons/traffic-protect": lambda record: counts_beacon("protect").encode(record, KEYRING, NONCE),
+    "beacons/scrub": lambda record: scrub_record.BEACON.encode(record, KEYRING, NONCE),
     "switches/00000001/00": lambda step: switch_steps.encode(step, "switches/00000001/00", KEYRING, NONCE),
     "degraded/00000002/0000000000000010": lambda declaration: degraded.encode(declaration, KEYRING, NONCE),
     "members/00000001": lambda membership: announcements.encode_announcement(membership, KEYRING),
@@ -64,10 +67,10 @@ ENCODE: dict[str, Callable[[Any], bytes]] = {
 }
 DECODE: dict[str, Callable[[bytes], Any]] = {
     "beacons/leader": lambda body: leader_beacon.decode(body, KEYRING),
-    "beacons/agent-office": lambda body: agent_beacon.decode(body, "office", KEYRING),
-    "beacons/sentinel-third": lambda body: monitor_report.decode(body, "beacons/sentinel-third", KEYRING),
-    "beacons/traffic-protect": lambda body: request_counts.decode(body, "protect", KEYRING),
-    "beacons/scrub": lambda body: scrub_record.decode(body, KEYRING),
+    "beacons/agent-office": lambda body: agent_beacon.beacon_of("office").decode(body, KEYRING),
+    "beacons/sentinel-third": lambda body: SENTINEL.decode(body, KEYRING),
+    "beacons/traffic-protect": lambda body: counts_beacon("protect").decode(body, KEYRING),
+    "beacons/scrub": lambda body: scrub_record.BEACON.decode(body, KEYRING),
     "switches/00000001/00": lambda body: switch_steps.decode(body, "switches/00000001/00", KEYRING),
     "degraded/00000002/0000000000000010": lambda body: degraded.decode(
         body, "degraded/00000002/0000000000000010", KEYRING

@@ -21,7 +21,7 @@ import re
 from base64 import b64encode, urlsafe_b64encode
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import unquote
@@ -33,6 +33,7 @@ from pydantic_settings import EnvSettingsSource
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.parsing.json_records import dump_record, load_record
 from threefold.kernel.store_kinds import kind_of
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings
@@ -213,10 +214,8 @@ async def _newest_of(store: ObjectStore, keyring: Keyring, system: str) -> _OfSt
 
 def _opened(key: str, body: bytes, keyring: Keyring) -> StoredSettings | None:
     try:
-        record = json.loads(open_document(key, keyring, body))
-        known = {each.name: record[each.name] for each in fields(StoredSettings) if each.name in record}
-        return replace(StoredSettings(**known), number=_number(key))
-    except (Damaged, ValueError, TypeError):
+        return load_record(StoredSettings, open_document(key, keyring, body), number=_number(key))
+    except (Damaged, ValueError):
         return None
 
 
@@ -229,4 +228,4 @@ async def put_settings(
 ) -> None:
     """Store a version on two stores or three. Raises Unavailable, StoreReplacedError."""
     name = f"{settings.number:010d}-{clock.new_id()[-8:]}"  # a store cannot occupy it in advance
-    await StoredDocuments(stores, keyring, clock, KIND).put(name, json.dumps(asdict(settings), indent=1).encode())
+    await StoredDocuments(stores, keyring, clock, KIND).put(name, dump_record(settings, indent=1))

@@ -23,7 +23,8 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.words import moment
-from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
+from threefold.kernel.parsing.json_records import load_record
+from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat
 from threefold_crm.desk import clearing, customer_feed
 from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.model.permissions import SYSTEM
@@ -118,7 +119,7 @@ class SiteLink:
         self.deps = deps
         self.state = DeskState()
         with suppress(OSError, ValueError):  # the next heartbeat replaces it
-            self.state = from_record(DeskState, json.loads(deps.file.read_bytes()))
+            self.state = load_record(DeskState, deps.file.read_bytes())
         self._quiet_since = deps.clock.monotonic()  # the desk's own downtime is no silence of the site
         self._changing = asyncio.Lock()
         self._feeding = asyncio.Lock()

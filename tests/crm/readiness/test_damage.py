@@ -24,6 +24,7 @@ from tests.support.crm.statements import Answer, World, world
 from tests.support.postgres.cluster import Cluster, cluster
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold.kernel.parsing.json_records import from_json
 from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
@@ -322,7 +323,7 @@ async def test_each_form_of_a_fixed_estimate_counts_the_deals_without_a_date(des
     assert note in await desk.text(f"{desk.tab}/export.csv?by=item")
     earlier = asdict(await desk.damage())
     del earlier["undated_deals"]
-    assert formulas.DamageEstimate.from_record(earlier).undated_note == ""
+    assert from_json(formulas.DamageEstimate, earlier).undated_note == ""
 
 
 async def test_seats_count_when_they_were_unlocked_for_the_incident(desk: Desk) -> None:

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from threefold.kernel.parsing.json_records import from_json
 from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.pages.readiness import damage_typed
 from threefold_crm.readiness.damage import amounts, formulas
@@ -81,7 +82,7 @@ def test_delayed_orders_are_no_loss(basis: Basis, values: dict[str, AssumedValue
 @given(BASES, VALUES)
 def test_a_stored_estimate_is_read_back(basis: Basis, values: dict[str, AssumedValue]) -> None:
     estimate = formulas.estimate(basis, values)
-    assert DamageEstimate.from_record(json.loads(json.dumps(asdict(estimate)))) == estimate
+    assert from_json(DamageEstimate, json.loads(json.dumps(asdict(estimate)))) == estimate
 
 
 @given(VALUES, CURRENCIES)

@@ -41,11 +41,10 @@ from threefold.storage.traffic.request_counts import (
     Recovered,
     TrafficRecord,
     cells,
-    decode,
-    encode,
     new_counts,
     purpose_of,
 )
+from threefold.storage.traffic.traffic_recorder import counts_beacon
 from threefold.storage.vault.retention import RetentionPolicy
 
 PRICES = parse_prices((files("threefold.features.cost") / "prices.toml").read_text(), "shipped")
@@ -209,11 +208,11 @@ def test_counts_are_stored_and_added() -> None:
     day = timedelta(days=1)
     record.add(NOW - day / 2, NOW, {cell: Count(5, 1, 100, 0, 50, 0.5)})
     record.add(NOW, NOW + day / 3, {cell: Count(1, 0, 10, 0, 0, 0.0)}, [Recovered("2026", 4.0, 9)])
-    again = decode(encode(record, "protect", KEYRING, bytes(12)), "protect", KEYRING)
+    again = counts_beacon("protect").decode(counts_beacon("protect").encode(record, KEYRING, bytes(12)), KEYRING)
     assert again == record
     assert again.days["2026-11-30"][cell] == Count(6, 1, 110, 0, 50, 0.5)
     with pytest.raises(Damaged):
-        decode(encode(record, "protect", KEYRING, bytes(12)), "standby", KEYRING)
+        counts_beacon("standby").decode(counts_beacon("protect").encode(record, KEYRING, bytes(12)), KEYRING)
     seconds, found = yearly({"protect": record}, NOW + day)
     assert seconds == 86400 * 5 / 6  # from the start of its process until its last addition
     assert found["S1"]["log entries"].put == pytest.approx(6 * YEAR_S / seconds)

@@ -11,6 +11,7 @@ from tests.support.failover.samples import leader_status
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import CALM_AFTER_S, Calm
 from threefold.features.failover.detection.site_detector import SiteDetector
+from threefold.features.failover.detection.store_monitor import report_beacon
 from threefold.kernel.crypto.keys import Keyring
 from threefold.protect.sites.monitor_report import (
     LeaderObservation,
@@ -18,8 +19,6 @@ from threefold.protect.sites.monitor_report import (
     PostgresObservation,
     ProbeResult,
     ServerCondition,
-    decode,
-    encode,
     key_of,
 )
 
@@ -49,7 +48,12 @@ def test_any_doubt_ends_the_calm(change: dict[str, Any]) -> None:
 
 def test_a_stored_report_says_that_it_is_calm() -> None:
     report, keyring = replace(_WELL, calm=True), Keyring(bytes(32))
-    assert decode(encode(report, keyring, bytes(12)), key_of("third"), keyring) == report
+    assert (
+        report_beacon(key_of("third")).decode(
+            report_beacon(key_of("third")).encode(report, keyring, bytes(12)), keyring
+        )
+        == report
+    )
 
 
 def _given_up_at(failed: PostgresObservation, reports: set[int], *, calm: bool) -> float | None:

@@ -10,6 +10,7 @@ from threefold.features.failover.detection.last_reply import LastReply
 from threefold.features.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
 from threefold.features.failover.detection.sentinel import changes
 from threefold.features.failover.detection.site_detector import AwakeClock
+from threefold.features.failover.detection.store_monitor import report_beacon
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.protect.sites.monitor_report import (
@@ -20,8 +21,6 @@ from threefold.protect.sites.monitor_report import (
     ReportFreshness,
     ServerCondition,
     WriteWait,
-    decode,
-    encode,
     key_of,
 )
 
@@ -52,20 +51,23 @@ REPORT = MonitorReport(
 
 
 def test_a_report_is_encoded_and_decoded() -> None:
-    assert decode(encode(REPORT, KEYRING, NONCE), key_of("third"), KEYRING) == REPORT
+    assert (
+        report_beacon(key_of("third")).decode(report_beacon(key_of("third")).encode(REPORT, KEYRING, NONCE), KEYRING)
+        == REPORT
+    )
 
 
 @pytest.mark.parametrize("position", [0, 12, 40, -1])
 def test_an_altered_report_is_refused(position: int) -> None:
-    body = bytearray(encode(REPORT, KEYRING, NONCE))
+    body = bytearray(report_beacon(key_of("third")).encode(REPORT, KEYRING, NONCE))
     body[position] ^= 1
     with pytest.raises(Damaged):
-        decode(bytes(body), key_of("third"), KEYRING)
+        report_beacon(key_of("third")).decode(bytes(body), KEYRING)
 
 
 def test_a_report_under_another_monitors_key_is_refused() -> None:
     with pytest.raises(Damaged):
-        decode(encode(REPORT, KEYRING, NONCE), key_of("beside"), KEYRING)
+        report_beacon(key_of("beside")).decode(report_beacon(key_of("third")).encode(REPORT, KEYRING, NONCE), KEYRING)
 
 
 def at(beat: int, run: str = "a") -> MonitorReport:

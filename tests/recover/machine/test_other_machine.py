@@ -22,6 +22,7 @@ from threefold.features.standby.patroni_replica import make_replica
 from threefold.features.standby.standby_restore import CopyDeps
 from threefold.health.requirements.queries import query_primary
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.parsing.json_records import from_json, to_json
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server, chown_tree
 from threefold.protect.snapshot.server_configuration import record_server
@@ -30,7 +31,7 @@ from threefold.recover.plan.targets import Latest
 from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, StartOptions
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
-from threefold.storage.vault.server_record import from_json, to_json
+from threefold.storage.vault.server_record import ServerRecord
 
 pytestmark = pytest.mark.slow
 
@@ -233,7 +234,7 @@ async def test_a_record_of_an_earlier_release_is_judged_by_versions(monkeypatch)
     async def as_released(dsn):
         stored = to_json(await record_server(dsn))
         databases = [{"name": each["name"], "extensions": each["extensions"]} for each in stored["databases"]]
-        return from_json(json.loads(json.dumps({**stored, "installation": None, "databases": databases})))
+        return from_json(ServerRecord, json.loads(json.dumps({**stored, "installation": None, "databases": databases})))
 
     monkeypatch.setattr(recovery, "record_server", as_released)
     async with scene() as now:
@@ -261,7 +262,7 @@ async def test_the_same_order_needs_no_rebuild_whatever_the_provider_and_the_enc
         )
         record = await record_server(now.primary.dsn())
         assert len({each.sorting for each in record.collations if each.sorting}) == len(record.collations) == 5
-        assert from_json(json.loads(json.dumps(to_json(record)))).databases == record.databases
+        assert from_json(ServerRecord, json.loads(json.dumps(to_json(record)))).databases == record.databases
         await now.snapshot()
         assert (await now.recover()).indexes is None
 

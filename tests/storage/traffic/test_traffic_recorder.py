@@ -16,8 +16,8 @@ from threefold.protect.registry.registration import registered
 from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Gone, Unknown
-from threefold.storage.traffic.request_counts import Count, TrafficRecord, encode, key_of
-from threefold.storage.traffic.traffic_recorder import TrafficRecorder, read_record
+from threefold.storage.traffic.request_counts import Count, TrafficRecord, key_of
+from threefold.storage.traffic.traffic_recorder import TrafficRecorder, counts_beacon, read_record
 
 NAMES = ("S1", "S2", "S3")
 KEYRING, OTHER_KEYRING = Keyring(bytes(range(32))), Keyring(bytes(range(1, 33)))
@@ -52,7 +52,7 @@ class System:
         record.add(began, datetime.now(UTC) - timedelta(days=1), {CELL: Count(count)})
         record.beat = beat
         for name in names:
-            await self.stores[name].write(KEY, encode(record, "protect", keyring, bytes(NONCE_BYTES)))
+            await self.stores[name].write(KEY, counts_beacon("protect").encode(record, keyring, bytes(NONCE_BYTES)))
         return record
 
     async def send_requests(self) -> None:

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.parsing.json_records import from_json, to_json
 from threefold.storage.vault import manifest as manifests
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault import server_record
@@ -179,7 +180,7 @@ def test_manifest_keeps_the_server_record_and_ignores_unknown_fields() -> None:
         "/srv/pg",
         "threefold",
         (Setting("work_mem", "5MB", "/etc/postgresql/postgresql.conf"),),
-        hba=(HbaRule("host", ("all",), ("+staff",), "10.0.0.0", "255.0.0.0", "md5"),),
+        hba=(HbaRule("host", ["all"], ["+staff"], "10.0.0.0", "255.0.0.0", "md5"),),
         slots=(LogicalSlot("warehouse", "pgoutput", "crm"),),
         databases=(DatabaseNeeds("crm", (Collation("i", "de", "153.120"),), ("plpgsql",)),),
     )
@@ -188,10 +189,10 @@ def test_manifest_keeps_the_server_record_and_ignores_unknown_fields() -> None:
     assert stored is not None
     assert stored.settings == record.settings
     assert stored.value("work_mem") == "5MB"
-    assert json.dumps(server_record.to_json(stored)) == json.dumps(server_record.to_json(record))
+    assert json.dumps(to_json(stored)) == json.dumps(to_json(record))
     later = {
-        **server_record.to_json(record),
+        **to_json(record),
         "more": 1,
-        "slots": [{**server_record.to_json(record)["slots"][0], "x": 2}],
+        "slots": [{**to_json(record)["slots"][0], "x": 2}],
     }
-    assert server_record.from_json(later) == record
+    assert from_json(server_record.ServerRecord, later) == record

@@ -15,7 +15,6 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process import log_format
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.protect.guard.folder import Period
 from threefold.protect.guard.guard_wiring import plan_of
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.plan import GuardPlan
@@ -34,7 +33,7 @@ async def record() -> None:
     """Read the plan and then orders from stdin, until it ends."""
     from threefold.cli.shared.common import on_signal  # noqa: PLC0415
     from threefold.host.serving.guard_recorder import GuardRecorder  # noqa: PLC0415 - a slow import
-    from threefold.kernel.crypto.sealed_document import known_fields  # noqa: PLC0415
+    from threefold.kernel.parsing.json_records import load_record  # noqa: PLC0415
 
     lines, stop = asyncio.StreamReader(limit=2**24), on_signal()
     await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
@@ -43,9 +42,7 @@ async def record() -> None:
 
     async def take_orders() -> None:
         while line := await lines.readline():
-            order = json.loads(line)
-            periods = tuple(Period(**each) for each in order["periods"])
-            recorder.set_order(Order(**known_fields(Order, order) | {"periods": periods}))
+            recorder.set_order(load_record(Order, line))
         stop.set()
 
     orders = asyncio.create_task(take_orders())

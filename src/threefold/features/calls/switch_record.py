@@ -10,7 +10,6 @@ So a switch whose process was killed is in the log too, with the outcome "unknow
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime, timedelta
@@ -18,6 +17,7 @@ from hashlib import sha256
 from typing import Any, Final, Literal, Protocol
 
 from threefold.kernel.errors import Damaged
+from threefold.kernel.parsing.json_records import Mandatory, NotStored, dump_record, load_record
 
 Centre = Literal["main", "second"]
 Outcome = Literal["done", "failed", "unknown"]
@@ -52,13 +52,13 @@ class CallRecord:
     to: Centre
     by: str
     reason: str
-    outcome: Outcome = "unknown"
-    text: str = "the switch has begun, and its end is not logged"
-    hint: str = ""
-    seconds: float = 0.0
+    outcome: Mandatory[Outcome] = "unknown"
+    text: Mandatory[str] = "the switch has begun, and its end is not logged"
+    hint: Mandatory[str] = ""
+    seconds: Mandatory[float] = 0.0
     probing: Mapping[str, bool] = field(default_factory=dict, compare=False)
-    logged: bool = field(default=True, compare=False)
-    not_logged: str = field(default="", compare=False)
+    logged: NotStored[bool] = field(default=True, compare=False)
+    not_logged: NotStored[str] = field(default="", compare=False)
 
     @property
     def ok(self) -> bool:
@@ -70,18 +70,14 @@ class CallRecord:
 
 
 def encode(record: CallRecord) -> bytes:
-    stored = {name: value for name, value in record.as_record().items() if name not in {"logged", "not_logged", "ok"}}
-    return json.dumps(stored).encode()
+    return dump_record(record)
 
 
 def decode(body: bytes, name: str) -> CallRecord:
     """Fields of later versions are ignored. Raises Damaged."""
     try:
-        found = json.loads(body)
-        texts = {key: found[key] for key in ("id", "to", "by", "reason", "outcome", "text", "hint")}
-        at, probing = datetime.fromisoformat(found["at"]), dict(found.get("probing", {}))
-        return CallRecord(at=at, seconds=float(found["seconds"]), probing=probing, **texts)
-    except (ValueError, TypeError, LookupError) as error:
+        return load_record(CallRecord, body)
+    except ValueError as error:
         raise Damaged(f"the record {name} of the calls' log is invalid") from error
 
 

@@ -18,8 +18,9 @@ from threefold.health.alerts.alerts_wiring import connection_tests
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.network import http_client
 from threefold.kernel.network.tls import client_context
+from threefold.kernel.parsing.json_records import from_json
 from threefold.kernel.protocols import desk_protocol
-from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat, from_record
+from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.sections.sections import Settings
 
@@ -39,12 +40,12 @@ class DeskClient:
 
     async def state(self) -> DeskState:
         """Ask what the desk knows of its site. This does not count as a heartbeat."""
-        return from_record(DeskState, await self._ask("GET", desk_protocol.STATE_PATH, {}))
+        return from_json(DeskState, await self._ask("GET", desk_protocol.STATE_PATH, {}))
 
     async def beat(self, sender: SendingSite, heartbeat: SiteHeartbeat) -> DeskState:
         """Tell the desk that the database runs."""
         body = json.dumps(asdict(heartbeat)).encode()
-        return from_record(DeskState, await self._ask("POST", desk_protocol.HEARTBEAT_PATH, asdict(sender), body))
+        return from_json(DeskState, await self._ask("POST", desk_protocol.HEARTBEAT_PATH, asdict(sender), body))
 
     async def feed(self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult:
         """Bring the desk up to date. The rows are only sent if its last feed had another digest."""
@@ -52,7 +53,7 @@ class DeskClient:
         answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, b"", _FEED_TIMEOUT_S)
         if answer.get("needs_rows"):
             answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, body, _FEED_TIMEOUT_S)
-        return from_record(FeedResult, answer)
+        return from_json(FeedResult, answer)
 
     async def _ask(
         self,

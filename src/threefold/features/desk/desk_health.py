@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import partial
@@ -14,7 +13,8 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.words import moment
-from threefold.kernel.protocols.desk_protocol import DeskState, from_record
+from threefold.kernel.parsing.json_records import load_record
+from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.protect.reports.check_results import HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
 from threefold.settings.sections.sections import Settings
 
@@ -142,7 +142,7 @@ def _own_state(settings: Settings) -> DeskState:
     """Read the file in which the desk's web server keeps its state. Raises Unavailable."""
     file = settings.path(Path(local_files.DESK_STATE))
     try:
-        return from_record(DeskState, json.loads(file.read_bytes()))
+        return load_record(DeskState, file.read_bytes())
     except FileNotFoundError:
         return DeskState()
     except (OSError, ValueError) as error:

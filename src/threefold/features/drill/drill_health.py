@@ -25,7 +25,7 @@ from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.reports.check_results import Check, FindingKind, InStatus
 from threefold.recover.estimate.estimate import Rates
 from threefold.settings.sections.sections import Settings
-from threefold.storage.traffic import request_counts
+from threefold.storage.traffic.traffic_recorder import counts_beacon
 
 if TYPE_CHECKING:  # a sentinel loads neither the checks nor the status
     from threefold.health.checks.context import Context
@@ -76,11 +76,8 @@ async def _read_evidence(access: StoreAccess) -> DrillEvidence | None:
 
     Returns None if that time is unknown. Raises Unavailable.
     """
-
-    def times(body: bytes) -> list[str]:
-        return [each.at for each in request_counts.decode(body, "recover", access.keyring).recovered]
-
-    recovered = await newest_time(access, request_counts.key_of("recover"), times)
+    counts = counts_beacon("recover")
+    recovered = await newest_time(access, counts, lambda record: [each.at for each in record.recovered])
     if recovered is None:
         return None
     return DrillEvidence(await StoredReports(access.stores, access.keyring, access.clock).history(), recovered)

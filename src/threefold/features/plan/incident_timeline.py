@@ -9,6 +9,7 @@ from typing import Any, Final
 from uuid import UUID, uuid5
 
 from threefold.features.plan.plan_copies import Json
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 
 AUTOMATIC: Final = "Threefold"  # the author of the entries that no person wrote
 KEPT_FOR: Final = timedelta(days=90)  # failure_entries.py needs the incidents of the last two months
@@ -24,18 +25,12 @@ class IncidentEntry:
     at: datetime
     kind: str
     text: str
-    author: str = AUTOMATIC
-    data: Json = field(default_factory=dict)
+    author: Mandatory[str] = AUTOMATIC
+    data: Mandatory[Json] = field(default_factory=dict)
 
     def as_record(self) -> dict[str, Any]:
         names = ("id", "incident", "kind", "text", "author", "data")
         return {"at": self.at.isoformat(), **{name: getattr(self, name) for name in names}}
-
-    @classmethod
-    def from_record(cls, record: Json) -> IncidentEntry:
-        """Build a timeline entry from its JSON form. Raises KeyError, TypeError or ValueError if it is invalid."""
-        at, data = datetime.fromisoformat(record["at"]), dict(record["data"])
-        return cls(record["id"], record["incident"], at, record["kind"], record["text"], record["author"], data)
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,7 +117,7 @@ def _exported(record: Json, exported: Sequence[Json]) -> Incident:
         state=record["state"],
         began_at=datetime.fromisoformat(record["began_at"]),
         ids=frozenset({record["id"], *duplicates}),
-        entries=tuple(map(IncidentEntry.from_record, record["entries"])),
+        entries=tuple(map(reader_of(IncidentEntry), record["entries"])),
         exercise=bool(record.get("exercise")),
         document=record["document"],
     )

@@ -13,15 +13,15 @@ A standby must have passed that position before its own read. A former primary i
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import groupby
 from typing import Any, Final
 
 from threefold.kernel.errors import Damaged
+from threefold.kernel.parsing.json_records import NotStored, dump_record, load_record
 
 Json = Mapping[str, Any]
 
@@ -45,7 +45,7 @@ class ServerPosition:
 
 @dataclass(frozen=True, slots=True)
 class PlanCopy:
-    name: str
+    name: NotStored[str]
     saved_at: datetime
     position: ServerPosition
     export: Json
@@ -56,18 +56,14 @@ class PlanCopy:
         return plan
 
     def encode(self) -> bytes:
-        record = {"saved_at": self.saved_at.isoformat(), "position": asdict(self.position), "export": self.export}
-        return json.dumps(record).encode()
+        return dump_record(self)
 
     @classmethod
     def decode(cls, name: str, body: bytes) -> PlanCopy:
         """Fields of later versions are ignored. Raises Damaged."""
         try:
-            record = json.loads(body)
-            at = record["position"]
-            position = ServerPosition(at["system"], at["timeline"], at["lsn"], at["primary"])
-            return cls(name, datetime.fromisoformat(record["saved_at"]), position, record["export"])
-        except (ValueError, KeyError, TypeError):
+            return load_record(cls, body, name=name)
+        except ValueError:
             raise Damaged(f"the copy {name} is invalid", hint="a later version may have written it") from None
 
 

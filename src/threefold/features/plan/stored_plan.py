@@ -29,6 +29,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.parsing.json_records import load_record
 from threefold.kernel.report import Report
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.stores.store import ObjectStore
@@ -239,7 +240,7 @@ class StoredEntries:
 
 def _decode(body: bytes) -> IncidentEntry:
     try:
-        entry = IncidentEntry.from_record(json.loads(body))
+        entry = load_record(IncidentEntry, body)
         if entry.kind == "opened":
             incident_of(entry)
     except (KeyError, TypeError, ValueError):

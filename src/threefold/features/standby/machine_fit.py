@@ -23,6 +23,7 @@ from threefold.features.standby.standby_runner import StandbyRunner
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
+from threefold.kernel.parsing.json_records import from_json, to_json
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.server import copied_sequences, unlogged_sequences
 from threefold.postgres.server.process import Server
@@ -40,7 +41,7 @@ from threefold.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.recover.replay.open_server import reserved
 from threefold.recover.replay.private_replay import privately
 from threefold.storage.quorum.log_parts import timeline_of
-from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord, from_json, to_json
+from threefold.storage.vault.server_record import DatabaseNeeds, DocumentName, ServerRecord
 
 _SEQUENCE_FILES: Final = "SELECT relfilenode FROM pg_class WHERE relkind = 'S' AND relpersistence = 'p'"
 _SEQUENCES_TIMEOUT_S: Final = 3.0
@@ -254,7 +255,7 @@ class MachineFit:
 
     def _records(self) -> list[ServerRecord]:
         """Read the first and the newest record of the primary's needs from the marker."""
-        return [from_json(each) for each in _entry(self._data_dir).records]
+        return [from_json(ServerRecord, each) for each in _entry(self._data_dir).records]
 
 
 async def _unrecorded(runner: StandbyRunner, record: ServerRecord) -> list[DatabaseNeeds] | None:

@@ -6,11 +6,9 @@ missing after a crash. The lines name tables and keys, but no other values.
 
 from __future__ import annotations
 
-import json
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict
 from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Final
@@ -18,6 +16,7 @@ from typing import Final
 from threefold.features.undo.records_results import AuditEntry
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.parsing.json_records import dump_record, load_record
 
 # An audit entry must also fit a transaction by its time, because a recovered server uses transaction ids again.
 _MAX_CLOCK_SKEW: Final = timedelta(minutes=5)
@@ -38,7 +37,7 @@ class AuditFile:
 
     def append(self, entry: AuditEntry) -> None:
         """Append an entry to the audit file, and return only after fsync. Raises BadInput."""
-        line = json.dumps({**asdict(entry), "at": entry.at.isoformat()}).encode() + b"\n"
+        line = dump_record(entry) + b"\n"
         with self._opened() as file:
             size = os.fstat(file).st_size
             if size and os.pread(file, 1, size - 1) != b"\n":  # a crash has cut the last line
@@ -54,9 +53,8 @@ class AuditFile:
         """
         entries = {}
         for line in self._path.read_bytes().splitlines() if self._path.exists() else ():
-            with suppress(ValueError, TypeError, KeyError):
-                fields = json.loads(line)
-                entry = AuditEntry(**{**fields, "at": datetime.fromisoformat(fields["at"])})
+            with suppress(ValueError):
+                entry = load_record(AuditEntry, line)
                 entries[entry.at, entry.transaction] = entry
         return list(reversed(entries.values()))
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from functools import partial
 from math import inf
@@ -35,8 +35,8 @@ from threefold.protect.sites.switch_steps import Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage, read_damage
 from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.upgrade_notice import UpgradeNotice, find_notice
-from threefold.storage.stores.beacons import decode_copies, list_beacons, read_beacon
-from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.beacons import Beacon, Certainty, list_beacons
+from threefold.storage.stores.fan_out import TIMEOUT_S, answers_before_deadline
 from threefold.storage.stores.store import ObjectStore, Page, Unknown, list_pages
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import PREFIX as MANIFESTS
@@ -125,27 +125,21 @@ async def _list_manifests(store: ObjectStore) -> set[str] | None:
 
 async def _read_scrub_time(access: StoreAccess) -> float | None:
     """When the newest complete scrub began. Earlier versions of Threefold wrote only the record of the current one."""
-
-    def of_complete(body: bytes) -> list[str]:
-        return [scrub_record.decode_complete(body, access.keyring)]
-
-    def of_current(body: bytes) -> list[str]:
-        record = scrub_record.decode(body, access.keyring)
-        return [record.started] if record.is_complete else []
-
-    time = await newest_time(access, scrub_record.COMPLETE_KEY, of_complete)
-    return await newest_time(access, scrub_record.KEY, of_current) if time == NEVER else time
+    time = await newest_time(access, scrub_record.COMPLETE_BEACON, lambda started: [started])
+    if time != NEVER:
+        return time
+    return await newest_time(access, scrub_record.BEACON, lambda record: [record.started] if record.is_complete else [])
 
 
-async def newest_time(access: StoreAccess, key: str, times: Callable[[bytes], list[str]]) -> float | None:
+async def newest_time(access: StoreAccess, beacon: Beacon[Any], times: Callable[[Any], list[str]]) -> float | None:
     """Return the newest of the ``times`` in the copies of a beacon: `NEVER` if there is none, None if it is unknown.
 
     A record under a retired master key counts as absent: it would otherwise stay unknown, and never be overdue.
     """
-    copies = await read_beacon(access.stores, key, times, _TIMEOUT_S)
-    if len(copies.by_store) + copies.absent + len(copies.unknown_keys) < QUORUM:
+    copies = await replace(beacon, certainty=Certainty.USUAL, timeout_s=_TIMEOUT_S).read(access.stores, access.keyring)
+    if not copies.is_known:
         return None
-    found = (datetime.fromisoformat(at).timestamp() for copy in copies.by_store.values() for at in copy)
+    found = (datetime.fromisoformat(at).timestamp() for copy in copies.by_store.values() for at in times(copy))
     return max(found, default=NEVER)
 
 
@@ -186,10 +180,8 @@ async def sentinel_hosts(parts: Components) -> tuple[str, ...] | None:
 
 async def _recent_host(parts: Components, key: str) -> str:
     """Return the host of the registration at ``key``, or "" if that is too old for a running process."""
-    answers = await answers_before_deadline(parts.stores, lambda store: store.read(key))
-    copies = decode_copies(answers, partial(registration.decode, key=key, keyring=parts.keyring))
-    process = copies.newest(lambda each: each.seen)
-    if process is None or parts.clock.now() - datetime.fromisoformat(process.seen) > registration.SILENCE:
+    process = (await registration.beacon_at(key, TIMEOUT_S).read(parts.stores, parts.keyring)).newest
+    if process is None or parts.clock.now() - datetime.fromisoformat(process.at) > registration.SILENCE:
         return ""
     return process.host
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, fields
-from operator import attrgetter
 from typing import Any, TypeVar
 
 import zstandard
 
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.errors import Damaged
+from threefold.kernel.parsing.json_records import to_json
 
 T = TypeVar("T")
 _MARK = b"\n"
@@ -59,8 +59,8 @@ class DocumentFormat:
     marked: bool = False
 
     def seal(self, record: object, key: str, keyring: Keyring, nonce: bytes) -> bytes:
-        """Encrypt ``record`` as JSON into the body of the object ``key``. Members of an Enum become their values."""
-        plain = json.dumps(record, sort_keys=self.sort_keys, default=attrgetter("value")).encode()
+        """Encrypt ``record`` as JSON (json_records.py) into the body of the object ``key``."""
+        plain = json.dumps(to_json(record), sort_keys=self.sort_keys).encode()
         plain += _MARK if self.marked else b""
         return seal_object(zstandard.compress(plain) if self.compressed else plain, self.purpose, key, keyring, nonce)
 

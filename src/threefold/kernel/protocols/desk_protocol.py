@@ -5,9 +5,8 @@ docs/reference/desk.md describes the requests. The two may run different release
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, fields
-from typing import Any, Final, TypeVar
+from dataclasses import dataclass
+from typing import Final
 
 PREFIX: Final = "/feed/"
 STATE_PATH: Final = f"{PREFIX}state"
@@ -88,11 +87,3 @@ class FeedResult:
     kept_out: int = 0  # the desk has erased them, and the application has not
     orders_changed: int = 0
     question: str = ""
-
-
-_Message = TypeVar("_Message", DeskState, FeedResult)
-
-
-def from_record(kind: type[_Message], record: Mapping[str, Any]) -> _Message:
-    """Build a message from its JSON object, without the fields of later releases."""
-    return kind(**{each.name: record[each.name] for each in fields(kind) if each.name in record})

@@ -48,6 +48,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.parsing.json_records import from_json, refuse_later_fields, to_json
 from threefold.kernel.report import Report
 from threefold.storage.quorum import degraded
 from threefold.storage.quorum.appender import Appender
@@ -100,7 +101,7 @@ class SpoolFile:
     def begin(cls, path: Path, log: int, declaration: Declaration) -> SpoolFile:
         """Create an empty spool file durably, and open it. Raises OSError, also if the file exists."""
         path.parent.mkdir(parents=True, exist_ok=True)
-        head = json.dumps({"log": log, "declaration": declaration.record()}).encode() + b"\n"
+        head = json.dumps({"log": log, "declaration": to_json(declaration)}).encode() + b"\n"
         file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
         try:
             if os.write(file, head) < len(head):
@@ -128,7 +129,8 @@ class SpoolFile:
             try:
                 head = json.loads(line[: line.index(b"\n")])
                 record = head["declaration"]
-                declaration = Declaration(**{**record, "start": Lsn(record["start"]), "end": None})
+                refuse_later_fields(Declaration, record)
+                declaration = from_json(Declaration, record, end=None)
                 log, end, size = int(head["log"]), declaration.start, len(line)
             except (ValueError, TypeError, KeyError, OverflowError) as error:
                 raise Damaged(f"{path} is not a spool file") from error

@@ -13,8 +13,9 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
+from threefold.kernel.parsing.json_records import load_record
 from threefold.postgres.wal.timeline import parse_history
-from threefold.storage.files.choice import Moment, RecoveryRecord, moment_json, parse_recovery
+from threefold.storage.files.choice import Moment, RecoveryRecord, moment_json
 
 _PREFIX: Final = "# threefold recover: point "
 _RECORD_ALIGNMENT: Final = 8
@@ -45,7 +46,7 @@ def recoveries_in(timeline: int, history_file: bytes | None) -> tuple[RecoveryRe
             entries += 1
         elif entries and line.startswith(_PREFIX):
             with suppress(ValueError, KeyError, TypeError):
-                recovery = parse_recovery({**json.loads(line.removeprefix(_PREFIX)), "timeline": timelines[entries]})
+                recovery = load_record(RecoveryRecord, line.removeprefix(_PREFIX), timeline=timelines[entries])
                 if _is_end_of_replay(switches[entries - 1].at, recovery.moment):
                     found[entries] = recovery
     return tuple(found.values())

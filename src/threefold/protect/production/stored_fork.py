@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, replace
-from datetime import datetime
-from typing import Any, Final
+from dataclasses import replace
+from operator import attrgetter
+from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Origin
-from threefold.kernel.output.json_value import json_value
+from threefold.kernel.parsing.json_records import reader_of
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_chain import StoredChain
 from threefold.protect.production.succession import Chain
@@ -21,11 +21,17 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.requests import Answers, FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import GRACE_S
-from threefold.storage.stores.beacons import BeaconCopies, decode_copies, write_beacon
-from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable
+from threefold.storage.stores.beacons import Beacon, BeaconAnswers, Certainty
+from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/fork"
-_FORMAT: Final = DocumentFormat("fork")
+_BEACON: Final[Beacon[OpenFork]] = Beacon(
+    KEY,
+    DocumentFormat("fork"),
+    reader_of(OpenFork),
+    order=attrgetter("number", "decided", "withdrawn"),
+    certainty=Certainty.INTACT_OR_LAST,
+)
 _TIMEOUT_S: Final = 30.0
 _ATTEMPTS: Final = 4
 _RETRY_PAUSE_S: Final = 0.2
@@ -92,31 +98,23 @@ class StoredFork:
 
     async def _read(self) -> OpenFork | None:
         """Return the newest note, or None if there is none. Raises Unavailable if that is unknown."""
-        asking = _ask(tuple(self._stores), lambda body: _FORMAT.open(body, KEY, self._keyring, _fork_from))
-        copies = await Driver(self._stores, self._clock).run(asking, timeout_s=_TIMEOUT_S)
-        return copies.newest(lambda each: (each.number, each.decided, each.withdrawn))
+        asking = _ask(tuple(self._stores), self._keyring)
+        return (await Driver(self._stores, self._clock).run(asking, timeout_s=_TIMEOUT_S)).newest
 
     async def _write(self, fork: OpenFork) -> None:
         """Write a note to all stores. Raises Unavailable unless two accept it."""
-        body = _FORMAT.seal(json_value(asdict(fork)), KEY, self._keyring, nonce_from(self._clock.new_id()))
-        answers = await write_beacon(self._stores, KEY, body)
-        if sum(answer is None for answer in answers.values()) < QUORUM:
+        if not await _BEACON.publish(self._stores, fork, self._keyring, self._clock):
             raise Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)
 
 
-def _ask(stores: tuple[str, ...], decode: Callable[[bytes], OpenFork]) -> Procedure[BeaconCopies[OpenFork]]:
-    """Read the note until two stores have shown an intact copy or none. Raises Unavailable (invariant 7).
+def _ask(stores: tuple[str, ...], keyring: Keyring) -> Procedure[BeaconAnswers[OpenFork]]:
+    """Read the note until it is known. Raises Unavailable (invariant 7)."""
 
-    A damaged copy counts as an answer only when every store has answered, because no further copy can appear then.
-    """
-
-    def copies_in(answers: Answers) -> BeaconCopies[OpenFork]:
-        return decode_copies({stores[place]: answer for place, answer in answers.items()}, decode)
+    def copies_in(answers: Answers) -> BeaconAnswers[OpenFork]:
+        return _BEACON.copies_in({stores[place]: answer for place, answer in answers.items()}, keyring, len(stores))
 
     def is_decided(answers: Answers) -> bool:
-        copies = copies_in(answers)
-        definite = [each for each in answers.values() if isinstance(each, Unreadable) or not isinstance(each, Unknown)]
-        return len(copies.by_store) + copies.absent >= QUORUM or len(definite) == len(stores)
+        return copies_in(answers).is_known
 
     for _ in range(_ATTEMPTS):
         answers: Answers = yield FanOut(tuple(Read(store, KEY) for store in stores), is_decided, GRACE_S)
@@ -128,10 +126,3 @@ def _ask(stores: tuple[str, ...], decode: Callable[[bytes], OpenFork]) -> Proced
         hint="threefold store status",
         origin=Origin.STORES,
     )
-
-
-def _fork_from(record: dict[str, Any]) -> OpenFork:
-    """Build a note from its JSON record, and ignore fields of later versions."""
-    times = {name: datetime.fromisoformat(record[name]) for name in ("parted_at", "seen_at")}
-    decided_to = tuple(record.get("decided_to", (0, 0)))
-    return OpenFork(**known_fields(OpenFork, record) | times | {"decided_to": decided_to})

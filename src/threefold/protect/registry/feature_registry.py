@@ -25,14 +25,15 @@ import asyncio
 import math
 import re
 import socket
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
+from operator import attrgetter
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.majority import QUORUM
@@ -45,10 +46,11 @@ from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.wake_up import current_leader
 from threefold.protect.sites import agent_beacon, monitor_report
 from threefold.storage.files.set_stores import stored_sets
-from threefold.storage.stores.beacons import PREFIX, decode_copies, list_beacons, write_beacon
+from threefold.storage.stores.beacons import PREFIX, Beacon, accepted_by, list_beacons
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
 from threefold.storage.traffic import request_counts
+from threefold.storage.traffic.traffic_recorder import counts_beacon
 
 _BEACON: Final = DocumentFormat("beacon")
 _TIMEOUT_S: Final = 5.0
@@ -185,9 +187,11 @@ class Registry:
         return [*filter(None, found), *self._of_beacons(read)]
 
     def _registered(self, key: str, answers: Copies) -> KnownProcess | None:
-        copies = decode_copies(answers, lambda body: registration.decode(body, key, self._keyring))
-        if copies.by_store or copies.absent + len(copies.unknown_keys) == len(answers):
-            return copies.newest(lambda each: each.seen)  # a process with another log's key is not one of this system
+        copies = registration.beacon_at(key).copies_in(answers, self._keyring)
+        if newest := copies.newest:
+            return newest.process(key)
+        if copies.absent + len(copies.unknown_keys) == len(answers):
+            return None  # a process with another log's key is not one of this system
         if copies.absent >= QUORUM:
             return None  # a stray file on one store
         return KnownProcess(key.removeprefix(registration.PREFIX), "unreadable", (key,))
@@ -204,12 +208,13 @@ class Registry:
         return list(found.values())
 
     def _unmarked(self, key: str, answers: Copies) -> KnownProcess | None:
-        marks = decode_copies(answers, lambda body: _BEACON.is_marked(body, key, self._keyring)).by_store
-        if sum(marks.values()) >= QUORUM:
+        beacon = _any_status(key, order=lambda each: each.get("at", ""))
+        intact = beacon.copies_in(answers, self._keyring).by_store
+        bodies = {store: body for store, body in answers.items() if store in intact and isinstance(body, bytes)}
+        unmarked = [intact[store] for store, body in bodies.items() if not _BEACON.is_marked(body, key, self._keyring)]
+        if len(intact) - len(unmarked) >= QUORUM:
             return None  # the third store has missed the newer writes
-        unmarked = {store: answers[store] for store, marked in marks.items() if not marked}
-        copies = decode_copies(unmarked, lambda body: _BEACON.open(body, key, self._keyring, dict))
-        record = copies.newest(lambda each: each.get("at", ""))
+        record = max(unmarked, key=beacon.order, default=None)
         if record is None:
             return None
         name = key.replace(f"{monitor_report.PREFIX}agent-", agent_beacon.PREFIX).removeprefix(f"{PREFIX}/")
@@ -231,21 +236,19 @@ class Registry:
         )
 
     def _counts(self, key: str, answers: Copies) -> request_counts.TrafficRecord:
-        verb = key.removeprefix(request_counts.PREFIX)
-        copies = decode_copies(answers, lambda body: request_counts.decode(body, verb, self._keyring))
-        return copies.newest(lambda each: (each.beat, each.earlier_build)) or request_counts.TrafficRecord()
+        copies = counts_beacon(key.removeprefix(request_counts.PREFIX)).copies_in(answers, self._keyring)
+        order = attrgetter("beat", "earlier_build")
+        return max(copies.by_store.values(), key=order, default=request_counts.TrafficRecord())
 
     async def _clear_counts(self, key: str) -> set[str]:
         """Keep the counts, without the note that an earlier build wrote them. Returns the stores that did it."""
         record = self._counts(key, await _read(self._stores, key))
         cleared = replace(record, beat=record.beat + 1, earlier_build="")
-        body = request_counts.encode(
-            cleared, key.removeprefix(request_counts.PREFIX), self._keyring, nonce_from(self._clock.new_id())
-        )
-        return _succeeded(await write_beacon(self._stores, key, body, _TIMEOUT_S))
+        beacon = replace(counts_beacon(key.removeprefix(request_counts.PREFIX)), timeout_s=_TIMEOUT_S)
+        return accepted_by(await beacon.write(self._stores, cleared, self._keyring, self._clock))
 
     async def _delete(self, keys: Sequence[str]) -> set[str]:
-        return _succeeded(await answers_before_deadline(self._stores, lambda store: store.delete(keys), _TIMEOUT_S))
+        return accepted_by(await answers_before_deadline(self._stores, lambda store: store.delete(keys), _TIMEOUT_S))
 
     def _counting(self, found: Sequence[KnownProcess]) -> list[KnownProcess]:
         silent = {each for each in found if each.version and self._age(each.seen) > _COMMAND_SILENCE}
@@ -274,8 +277,9 @@ async def _read(stores: Mapping[str, ObjectStore], key: str) -> Copies:
     return definite
 
 
-def _succeeded(answers: Mapping[str, object]) -> set[str]:
-    return {name for name, answer in answers.items() if answer is None}
+def _any_status(key: str, order: Callable[[dict[str, Any]], Any]) -> Beacon[dict[str, Any]]:
+    """Return the beacon of a leader, an agent or a sentinel, as plain JSON: the build that writes it may be any."""
+    return Beacon(key, _BEACON, dict, order=order)
 
 
 def _unknown() -> Unavailable:
@@ -320,8 +324,8 @@ class Liveness:
     ) -> tuple[str, list[KnownProcess]] | None:
         """The role, and the processes that write this beacon; None unless it was seen to change."""
         first = await self._copies(key)
-        records = decode_copies(first, lambda body: _BEACON.open(body, key, self._keyring, dict))
-        record = records.newest(lambda each: (each.get("epoch", 0), each.get("at", "")))
+        beacon = _any_status(key, order=lambda each: (each.get("epoch", 0), each.get("at", "")))
+        record = beacon.copies_in(first, self._keyring).newest
         if record is None or "stopped" in (record.get("state"), record.get("role")):
             return None
         writers = [each for each in processes if each.role == role and _writes(each, key, record)]

@@ -14,20 +14,22 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
-from typing import Any, Final
+from operator import attrgetter
+from typing import Final
 
 import psutil
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.features import Feature
 from threefold.kernel.machine.machine_id import pid_namespace
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.parsing.json_records import reader_of
 from threefold.kernel.version import version
 from threefold.protect.registry.known_processes import COMMANDS, KnownProcess
-from threefold.storage.stores.beacons import decode_copies, list_beacons, write_beacon
+from threefold.storage.stores.beacons import Beacon, list_beacons
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -40,12 +42,43 @@ COMMAND_VERBS: Final = frozenset(
     {"snapshot", "prune", "store", "verify", "recover", "eject", "failover", "records", "upgrade"}
 )
 SILENCE: Final = timedelta(minutes=15)  # a service that runs has registered within this time
-_FORMAT: Final = DocumentFormat("version")
 _REFRESH_S: Final = 600.0
 _FIRST_RETRY_S: Final = 2.0
 _MAX_RETRY_S: Final = 60.0
 _TIMEOUT_S: Final = 5.0
 _EXIT_WAIT_S: Final = 1.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Registration:
+    """What a process stores about itself. `KnownProcess` explains the fields."""
+
+    role: str
+    host: str
+    at: str
+    version: str
+    features: tuple[str, ...]
+    pid_namespace: int = 0
+    uses: Mapping[str, str] = field(default_factory=dict)
+
+    def process(self, key: str) -> KnownProcess:
+        """Return the process that has stored this registration under ``key``."""
+        return KnownProcess(
+            name=f"{self.role}@{self.host}",
+            role=self.role,
+            keys=(key,),
+            host=self.host,
+            seen=self.at,
+            version=self.version,
+            features=frozenset(self.features),
+            pid_namespace=self.pid_namespace,
+            uses=tuple(self.uses.items()),
+        )
+
+
+def beacon_at(key: str, timeout_s: float = _TIMEOUT_S) -> Beacon[Registration]:
+    """Return the beacon of the registration that is stored under ``key``."""
+    return Beacon(key, DocumentFormat("version"), reader_of(Registration), order=attrgetter("at"), timeout_s=timeout_s)
 
 
 @asynccontextmanager
@@ -92,13 +125,16 @@ async def register(
     shared = f"{PREFIX}{role}-{keyring.subkey(f'host {host}', keyring.founding)[:8].hex()}"
     key = shared if role == COMMANDS else f"{shared}-{_run_id(psutil.Process())}"
     at = clock.now().isoformat(timespec="seconds")
-    record: dict[str, object] = {"role": role, "host": host, "at": at, "version": version(), "features": list(Feature)}
-    record["pid_namespace"] = pid_namespace()
-    record["uses"] = dict(uses or {})
-    answers = await write_beacon(
-        stores, key, _FORMAT.seal(record, key, keyring, nonce_from(clock.new_id())), _TIMEOUT_S
+    record = Registration(
+        role=role,
+        host=host,
+        at=at,
+        version=version(),
+        features=tuple(Feature),
+        pid_namespace=pid_namespace(),
+        uses=uses or {},
     )
-    if sum(answer is None for answer in answers.values()) < QUORUM:
+    if not await beacon_at(key).publish(stores, record, keyring, clock):
         return False
     if role != COMMANDS:
         listed = await list_beacons(stores, f"{shared}-")
@@ -106,27 +142,6 @@ async def register(
         if ended := [each for each in unseen if not (again and await _may_run(each, stores, keyring, clock))]:
             await answers_before_deadline(stores, lambda store: store.delete(ended), _TIMEOUT_S)
     return True
-
-
-def decode(body: bytes, key: str, keyring: Keyring) -> KnownProcess:
-    """Fields of later versions are ignored. Raises Damaged."""
-
-    def read(record: Mapping[str, Any]) -> KnownProcess:
-        role, host, features = record["role"], record["host"], frozenset(record["features"])
-        at, namespace = record["at"], record.get("pid_namespace", 0)
-        return KnownProcess(
-            f"{role}@{host}",
-            role,
-            (key,),
-            host,
-            at,
-            record["version"],
-            features,
-            pid_namespace=namespace,
-            uses=tuple(record.get("uses", {}).items()),
-        )
-
-    return _FORMAT.open(body, key, keyring, read)
 
 
 def pid_of(service: KnownProcess) -> str:
@@ -169,10 +184,10 @@ async def _keep_registered(
 async def _may_run(key: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> bool:
     """Whether a service that is not among the visible processes may run in another container."""
     answers = await answers_before_deadline(stores, lambda store: store.read(key), _TIMEOUT_S)
-    found = decode_copies(answers, lambda body: decode(body, key, keyring)).newest(lambda each: each.seen)
+    found = beacon_at(key).copies_in(answers, keyring).newest
     if found is None:
         return any(isinstance(answer, Unknown) for answer in answers.values())
-    return _in_other_container(found) and clock.now() - datetime.fromisoformat(found.seen) < SILENCE
+    return _in_other_container(found.process(key)) and clock.now() - datetime.fromisoformat(found.at) < SILENCE
 
 
 def _in_other_container(service: KnownProcess) -> bool:

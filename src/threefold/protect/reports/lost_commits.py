@@ -16,6 +16,7 @@ from typing import Final
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command, FreeText, Remedy
 from threefold.kernel.output.words import plural
+from threefold.kernel.parsing.json_records import Mandatory
 from threefold.storage.quorum.history import EarlierPart
 
 # Stored, so it never changes. It ends the reason, because earlier releases copy that text but reject a further field.
@@ -71,7 +72,7 @@ class LossCount:
     without_table: int = 0
     first: str = ""
     last: str = ""
-    tables: tuple[LostTable, ...] = ()
+    tables: Mandatory[tuple[LostTable, ...]] = ()
     all_tables: bool = True
     command: str = ""
     deliberate: bool = False

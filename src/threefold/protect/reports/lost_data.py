@@ -9,16 +9,17 @@ Prune only keeps more for it: a snapshot that it names replaces no other.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
-from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Final
+from dataclasses import dataclass, field, replace
+from operator import attrgetter
+from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.protect.reports.lost_data_signal import announce
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon, Certainty
 from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/integrity"
@@ -29,8 +30,6 @@ FILES: Final = "files/"
 RUN: Final = "run/"  # followed by a command whose last run could not read what is stored
 STORE: Final = "store/"
 
-_FORMAT: Final = DocumentFormat("integrity", compressed=True)
-_TIMEOUT_S: Final = 10.0
 _ATTEMPTS: Final = 4
 _READ_BACK_S: Final = 0.25
 _HINT: Final = "run `threefold store status`"
@@ -62,9 +61,9 @@ class Damage:
     """
 
     current: str = ""
-    gone: tuple[Gone, ...] = ()
+    gone: Mandatory[tuple[Gone, ...]] = ()
     snapshots: Mapping[str, str] = field(default_factory=dict)
-    keys: tuple[str, ...] = ()
+    keys: Mandatory[tuple[str, ...]] = ()
     found_by: str = ""
     remedy: str = ""
     has_fallback: bool = False
@@ -91,12 +90,22 @@ INTACT: Final = Damage()
 class Integrity:
     """The damage of each subject that has any. ``beat`` counts the writes."""
 
-    subjects: Mapping[str, Damage] = field(default_factory=dict)
-    beat: int = 0
+    subjects: Mandatory[Mapping[str, Damage]] = field(default_factory=dict)
+    beat: Mandatory[int] = 0
 
     def of(self, subject: str) -> Damage:
         """Return the damage of a subject, or `INTACT`."""
         return self.subjects.get(subject, INTACT)
+
+
+_BEACON: Final[Beacon[Integrity]] = Beacon(
+    KEY,
+    DocumentFormat("integrity", compressed=True),
+    reader_of(Integrity),
+    order=attrgetter("beat"),
+    certainty=Certainty.ANY_ANSWERS,
+    timeout_s=10.0,
+)
 
 
 async def read_integrity(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Integrity:
@@ -104,17 +113,10 @@ async def read_integrity(stores: Mapping[str, ObjectStore], keyring: Keyring) ->
 
     A damaged copy, or one under a retired master key, counts as absent, so that the next write replaces it.
     """
-    bodies: list[bytes] = []
-
-    def decode(body: bytes) -> Integrity:
-        """Count a store's answer, and decrypt it. Raises Damaged."""
-        bodies.append(body)
-        return _FORMAT.open(body, KEY, keyring, _record_from)
-
-    copies = await read_beacon(stores, KEY, decode, _TIMEOUT_S)
-    if len(bodies) + copies.absent < min(QUORUM, len(stores)):
+    copies = await _BEACON.read(stores, keyring)
+    if not copies.is_known:
         raise Unavailable("too few stores answer whether stored data is lost", hint=_HINT)
-    return copies.newest(lambda record: record.beat) or Integrity()
+    return copies.newest or Integrity()
 
 
 async def record_integrity(
@@ -130,19 +132,7 @@ async def record_integrity(
         if not changed:
             return
         subjects = {name: damage for name, damage in {**before.subjects, **found}.items() if damage != INTACT}
-        body = _FORMAT.seal(asdict(Integrity(subjects, before.beat + 1)), KEY, keyring, nonce_from(clock.new_id()))
-        await write_beacon(stores, KEY, body, _TIMEOUT_S, wait_for_all=True)
+        await _BEACON.write(stores, Integrity(subjects, before.beat + 1), keyring, clock, wait_for_all=True)
         announce(keyring, changed)
         await clock.sleep(_READ_BACK_S * (1 + clock.random()))
     raise Unavailable(f"the stores do not accept {KEY}", hint=_HINT)
-
-
-def _record_from(stored: dict[str, Any]) -> Integrity:
-    """Build the record from its stored JSON form."""
-    return Integrity({name: _damage_from(each) for name, each in stored["subjects"].items()}, int(stored["beat"]))
-
-
-def _damage_from(stored: dict[str, Any]) -> Damage:
-    """Build the damage of one subject from its stored JSON form."""
-    gone = tuple(Gone(**known_fields(Gone, each)) for each in stored["gone"])
-    return Damage(**known_fields(Damage, stored) | {"gone": gone, "keys": tuple(stored["keys"])})

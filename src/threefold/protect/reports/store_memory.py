@@ -10,14 +10,14 @@ import json
 import os
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel import local_files
-from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.installation import state_dir_of_unit
+from threefold.kernel.parsing.json_records import Mandatory, from_json, to_json
 from threefold.protect.guard.guard_wiring import guard_folder, store_addresses
 from threefold.protect.reports.survival import Kept, Survival
 from threefold.settings.console_folder import STATE_DIR
@@ -30,8 +30,8 @@ _READABLE_BY_ALL: Final = 0o644
 class StoreMemory:
     """``epoch`` is one that a leader has begun in these stores, or 0. ``keeping`` has their last answers."""
 
-    epoch: int = 0
-    keeping: tuple[Kept, ...] = ()
+    epoch: Mandatory[int] = 0
+    keeping: Mandatory[tuple[Kept, ...]] = ()
 
 
 def recall(settings: Settings) -> StoreMemory:
@@ -42,9 +42,9 @@ def recall(settings: Settings) -> StoreMemory:
         with suppress(OSError, ValueError, LookupError, TypeError):
             record = json.loads(file.read_bytes())
             if not set(record["stores"]).isdisjoint(store_addresses(settings)):
-                epoch = max(epoch, int(record["epoch"]))
-                keeping = tuple(Kept(**known_fields(Kept, each)) for each in record["keeping"])
-                keeping_by_time[file.stat().st_mtime_ns] = keeping
+                memory = from_json(StoreMemory, record)
+                epoch = max(epoch, memory.epoch)
+                keeping_by_time[file.stat().st_mtime_ns] = memory.keeping
     return StoreMemory(epoch, keeping_by_time[max(keeping_by_time)])
 
 
@@ -52,7 +52,7 @@ def remember(settings: Settings, *, epoch: int = 0, keeping: Sequence[Kept] = ()
     """Add the given facts to the memory. A process that can write to no place leaves it as it is."""
     before = recall(settings)
     memory = StoreMemory(epoch or before.epoch, tuple(keeping) or before.keeping)
-    text = json.dumps({"stores": store_addresses(settings), **asdict(memory)}, indent=1)
+    text = json.dumps({"stores": store_addresses(settings), **to_json(memory)}, indent=1)
     for file in _files(settings):
         with suppress(OSError):
             replace_file(file, text, mode=_READABLE_BY_ALL, draft_name=f"{file.name}.{os.getpid()}")

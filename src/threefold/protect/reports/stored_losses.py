@@ -9,17 +9,15 @@ Both are read by key and authenticated. A document that cannot be read leaves th
 from __future__ import annotations
 
 import asyncio
-import json
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import asdict
-from typing import Any, Final, TypeVar
+from collections.abc import Iterable, Mapping
+from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.parsing.json_records import dump_record, load_record
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.protect.reports.lost_commits import Acceptance, Loss, LossCount, LostTable, marked
+from threefold.protect.reports.lost_commits import Acceptance, Loss, LossCount, marked
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.driver import Driver
@@ -77,7 +75,7 @@ class StoredLosses:
 
         Raises what `StoredDocuments.put` raises.
         """
-        return _count(json.loads(await self._documents.put(_name(loss.part, "count"), _encode(count))))
+        return load_record(LossCount, await self._documents.put(_name(loss.part, "count"), dump_record(count)))
 
     async def accept(self, loss: Loss, by: str) -> Acceptance:
         """Store that the person ``by`` accepts a loss, and return the acceptance that was stored first.
@@ -85,45 +83,29 @@ class StoredLosses:
         Raises what `StoredDocuments.put` raises.
         """
         decision = Acceptance(self._clock.now().isoformat(timespec="seconds"), by)
-        return _acceptance(json.loads(await self._documents.put(_name(loss.part, "accepted"), _encode(decision))))
+        return load_record(Acceptance, await self._documents.put(_name(loss.part, "accepted"), dump_record(decision)))
 
     async def _loss(self, part: EarlierPart) -> Loss:
         """Read the count and the acceptance of one marked part of the log."""
         (count, trouble), (accepted, _) = await asyncio.gather(
-            self._document(_name(part, "count"), _count), self._document(_name(part, "accepted"), _acceptance)
+            self._document(_name(part, "count"), LossCount), self._document(_name(part, "accepted"), Acceptance)
         )
         return Loss(part, count, accepted, trouble)
 
-    async def _document(self, name: str, convert: Callable[[Any], T]) -> tuple[T | None, str]:
-        """Read a JSON document about a loss, and return its converted content and "".
+    async def _document(self, name: str, kind: type[T]) -> tuple[T | None, str]:
+        """Read a JSON document about a loss, and return its content and "".
 
         Returns None and "" if the document is absent, and None and the reason if it cannot be read.
         """
         try:
             body = await self._documents.read(name)
-            return None if body is None else convert(json.loads(body)), ""
+            return None if body is None else load_record(kind, body), ""
         except (Damaged, Unavailable) as error:
             return None, error.message
-        except (ValueError, TypeError, LookupError):
+        except ValueError:
             return None, f"the document {_KIND}/{name} is invalid"
 
 
 def _name(part: EarlierPart, what: str) -> str:
     """Return the name of a part's document, where ``what`` is "count" or "accepted"."""
     return f"{part.ended_by:010}-{what}"
-
-
-def _encode(document: LossCount | Acceptance) -> bytes:
-    """Serialise a count or an acceptance as the JSON of its document."""
-    return json.dumps(asdict(document)).encode()
-
-
-def _count(record: Any) -> LossCount:
-    """Convert the JSON record of a stored count into a `LossCount`, without fields of later versions."""
-    tables = tuple(LostTable(**known_fields(LostTable, each)) for each in record["tables"])
-    return LossCount(**known_fields(LossCount, record) | {"tables": tables})
-
-
-def _acceptance(record: Any) -> Acceptance:
-    """Convert the JSON record of a stored acceptance into an `Acceptance`, without fields of later versions."""
-    return Acceptance(**known_fields(Acceptance, record))

@@ -7,20 +7,23 @@ which the leader reads from one store after another. It names the idle beacon, s
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Any, Final
+from operator import attrgetter
+from typing import Final
 
 import psutil
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.majority import STORES
+from threefold.kernel.parsing.json_records import reader_of
 from threefold.postgres.sql import read_only_session
 from threefold.protect.reports.leader_beacon import WAKE_POLL_S, LeaderStatus, read_leader, read_leaders, sequence
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon, accepted_by
 from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/wake-up"
@@ -29,12 +32,23 @@ CHECK_SESSION: Final = "threefold check again"  # it also makes the leader repea
 SESSIONS: Final = ("threefold status", "threefold snapshot", "threefold sentinel", "threefold wait", CHECK_SESSION)
 ANSWER_S: Final = 4.0  # allows for the leader's next check for requests, and for its write of the beacon
 OTHER_COPIES_S: Final = 1.0
-_FORMAT: Final = DocumentFormat("wake-up")
 _LOGIN_S: Final = 2.0
 _POLL_S: Final = 0.2
 _LONG_GONE: Final = timedelta(days=1)  # more than the error of any clock, also with a wrong time zone
 
 Stores = Mapping[str, ObjectStore]
+
+
+@dataclass(frozen=True, slots=True)
+class _WakeUpRequest:
+    beacon: tuple[int, int]  # the `sequence` of the idle beacon
+    machine: str
+    at: float  # by the monotonic clock of that machine
+
+
+_BEACON: Final[Beacon[_WakeUpRequest]] = Beacon(
+    KEY, DocumentFormat("wake-up"), reader_of(_WakeUpRequest), order=attrgetter("beacon")
+)
 
 
 async def current_leader(stores: Stores, keyring: Keyring, clock: Clock) -> LeaderStatus | None:
@@ -71,12 +85,12 @@ async def request_wake_up(stores: Stores, keyring: Keyring, clock: Clock, idle: 
 
     The time since this machine's earlier request counts, so that only the first command after a disaster waits.
     """
-    request, now = {"beacon": list(sequence(idle)), "machine": this_machine()}, clock.monotonic()
-    copies = await read_beacon(stores, KEY, lambda body: _decode(body, keyring))
-    written_at = [float(each["at"]) for each in copies.by_store.values() if request.items() <= each.items()]
+    now = clock.monotonic()
+    request = _WakeUpRequest(sequence(idle), this_machine(), now)
+    copies = await _BEACON.read(stores, keyring)
+    written_at = [each.at for each in copies.by_store.values() if replace(each, at=now) == request]
     if not written_at:
-        body = _FORMAT.seal({**request, "at": now}, KEY, keyring, nonce_from(clock.new_id()))
-        written_at = [now for answer in (await write_beacon(stores, KEY, body)).values() if answer is None]
+        written_at = [now for _ in accepted_by(await _BEACON.write(stores, request, keyring, clock))]
     if not written_at:
         return idle.idle_s + ANSWER_S
     polls = 1 + max(len(stores), STORES) - len(written_at)  # the leader also polls the stores that this process lacks
@@ -86,7 +100,7 @@ async def request_wake_up(stores: Stores, keyring: Keyring, clock: Clock, idle: 
 def is_requested(body: bytes, keyring: Keyring, first_idle: LeaderStatus) -> bool:
     """Decide whether ``body`` is a request to wake up that was made after the beacon ``first_idle``."""
     try:
-        return tuple(_decode(body, keyring)["beacon"]) >= sequence(first_idle)
+        return _BEACON.decode(body, keyring).beacon >= sequence(first_idle)
     except Damaged:
         return False
 
@@ -105,8 +119,3 @@ async def next_beacon(
         if newer := [each for each in copies if sequence(each) > sequence(idle)] or newer:
             until = min(until, clock.monotonic() + (OTHER_COPIES_S if len(newer) < len(copies) else 0))
     return max(newer, key=sequence, default=None)
-
-
-def _decode(body: bytes, keyring: Keyring) -> dict[str, Any]:
-    """Decrypt a request to wake up. Raises Damaged."""
-    return _FORMAT.open(body, KEY, keyring, dict)

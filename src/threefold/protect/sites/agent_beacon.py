@@ -2,25 +2,26 @@
 
 It serves liveness only (invariant 2). `threefold status`, the CRM's banner and the other site's agent read it. An agent
 is alive while its ``run`` or ``beat`` changes. A calm agent (detection/monitor.py) writes it every three seconds.
+Earlier releases reject a beacon with a further field.
 """
 
 from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.crypto.sealed_document import DocumentFormat
+from threefold.kernel.parsing.json_records import reader_of
 from threefold.protect.sites.monitor_report import CALM_INTERVAL_S
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon, Certainty
 from threefold.storage.stores.store import ObjectStore, Unknown
 
 PREFIX: Final = "beacons/agent-"
-_FORMAT: Final = DocumentFormat("beacon", marked=True)
 PERIOD_S: Final = 1.0
 _REMEMBERED_BEACONS: Final = 64
 SILENCE_S: Final = 6.0
@@ -64,21 +65,18 @@ def key_of(site: str) -> str:
     return f"{PREFIX}{site}"
 
 
-def encode(status: SiteAgentStatus, keyring: Keyring, nonce: bytes) -> bytes:
-    """Encrypt an agent's status as the body of its beacon, bound to the beacon's object key."""
-    return _FORMAT.seal(asdict(status), key_of(status.site), keyring, nonce)
-
-
-def decode(body: bytes, site: str, keyring: Keyring) -> SiteAgentStatus:
-    """Decrypt the beacon of the agent at ``site``. Raises Damaged if the body is not a valid beacon of that site."""
-    return _FORMAT.open(body, key_of(site), keyring, lambda record: SiteAgentStatus(**record))
+def beacon_of(site: str) -> Beacon[SiteAgentStatus]:
+    """Return the beacon of the agent at ``site``."""
+    marked = DocumentFormat("beacon", marked=True)
+    order = attrgetter("at", "beat")
+    return Beacon(key_of(site), marked, reader_of(SiteAgentStatus), order=order, certainty=Certainty.ONE_COPY)
 
 
 async def write_agent(
     stores: Mapping[str, ObjectStore], status: SiteAgentStatus, keyring: Keyring, clock: Clock
 ) -> dict[str, None | Unknown]:
     """Write the beacon to these stores, and return the answers that arrive in time."""
-    return await write_beacon(stores, key_of(status.site), encode(status, keyring, nonce_from(clock.new_id())))
+    return await beacon_of(status.site).write(stores, status, keyring, clock)
 
 
 async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyring) -> SiteAgentStatus | None:
@@ -87,16 +85,7 @@ async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyr
     If the stores differ, the newest status by the agent's own wall clock is returned. Returns None if no store returns
     one.
     """
-    status, _ = await _find_agent(stores, site, keyring)
-    return status
-
-
-async def _find_agent(
-    stores: Mapping[str, ObjectStore], site: str, keyring: Keyring
-) -> tuple[SiteAgentStatus | None, bool]:
-    """Return the newest status of the agent at ``site``, and whether two stores certainly have no beacon of it."""
-    copies = await read_beacon(stores, key_of(site), lambda body: decode(body, site, keyring))
-    return copies.newest(lambda status: (status.at, status.beat)), copies.absent >= QUORUM
+    return (await beacon_of(site).read(stores, keyring)).newest
 
 
 class BeaconWatch:
@@ -150,14 +139,15 @@ async def wait_for_agent(
     """
     pulse, until, has_seen = BeaconWatch(clock), clock.monotonic() + timeout_s, False
     while True:
-        status, is_absent = await _find_agent(stores, site, keyring)
+        copies = await beacon_of(site).read(stores, keyring)
+        status = copies.newest
         if status is not None:
             if not has_seen:  # a change can be seen only from now on
                 until, has_seen = clock.monotonic() + timeout_s, True
             pulse.observe(status.run, status.beat)
             if pulse.alive:
                 return None if status.role == "stopped" else status
-        elif is_absent:
+        elif copies.is_known:
             return None
         may_be_calm = status is None or (status.state == "protected" and status.role != "stopped")
         if clock.monotonic() > until + (CALM_INTERVAL_S - PERIOD_S if may_be_calm else 0):

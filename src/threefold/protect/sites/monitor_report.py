@@ -17,15 +17,13 @@ whether a change proves that the monitor is alive:
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from typing import Any, Final
 
-from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat
+from threefold.kernel.parsing.json_records import Mandatory, NotStored, from_json
 
 PREFIX: Final = "beacons/sentinel-"
-_FORMAT: Final = DocumentFormat("beacon", marked=True)
 REPORT_INTERVAL_S: Final = 1.0
 CALM_INTERVAL_S: Final = 3.0  # between two reports, or two beacons of an agent, while the monitor is calm (monitor.py)
 # Marks the report of a calm monitor. It is stored as a key of ``store_ms``: earlier builds reject an unknown field.
@@ -68,17 +66,17 @@ class WriteWait(Enum):
 class PostgresObservation:
     """One site's PostgreSQL as one monitor sees it. Ages are seconds before the report was written; None: never."""
 
-    host: ProbeResult = ProbeResult.UNKNOWN  # ok: its kernel answers, even if only with a reset
-    process: ProbeResult = ProbeResult.UNKNOWN  # ok: a postmaster answers a new connection; refused: the port is closed
-    sql: ProbeResult = ProbeResult.UNKNOWN
-    write: ProbeResult = ProbeResult.UNKNOWN
+    host: Mandatory[ProbeResult] = ProbeResult.UNKNOWN  # ok: its kernel answers, even if only with a reset
+    process: Mandatory[ProbeResult] = ProbeResult.UNKNOWN  # ok: a postmaster answers; refused: the port is closed
+    sql: Mandatory[ProbeResult] = ProbeResult.UNKNOWN
+    write: Mandatory[ProbeResult] = ProbeResult.UNKNOWN
     host_age_s: float | None = None  # since its host answered
     sql_age_s: float | None = None  # since it answered a query
     write_age_s: float | None = None  # since a commit went through
     sql_ms: float | None = None  # duration of the last answered query
     answers: int = 0  # number of answered queries
-    condition: ServerCondition = ServerCondition.UNKNOWN
-    waits: WriteWait = WriteWait.NOTHING
+    condition: Mandatory[ServerCondition] = ServerCondition.UNKNOWN
+    waits: Mandatory[WriteWait] = WriteWait.NOTHING
     disk_free: float | None = None  # bytes; only from a monitor on the machine of the data directory
     disk_size: float | None = None
     timeline: int | None = None
@@ -93,7 +91,7 @@ NOT_OBSERVED: Final = PostgresObservation()
 class LeaderObservation:
     """The DRaaS server's state, from its beacon. ``seen`` is ok while the beacon changes."""
 
-    seen: ProbeResult = ProbeResult.UNKNOWN
+    seen: Mandatory[ProbeResult] = ProbeResult.UNKNOWN
     epoch: int = 0
     beat: int = 0
     state: str = ""
@@ -114,11 +112,11 @@ class MonitorReport:
     run: str
     beat: int
     sites: Mapping[str, PostgresObservation]
-    draas: LeaderObservation = field(default_factory=LeaderObservation)
-    stores: Mapping[str, ProbeResult] = field(default_factory=dict)
+    draas: Mandatory[LeaderObservation] = field(default_factory=LeaderObservation)
+    stores: Mandatory[Mapping[str, ProbeResult]] = field(default_factory=dict)
     store_ms: Mapping[str, float] = field(default_factory=dict)
     store_answers: Mapping[str, int] = field(default_factory=dict)  # number of requests that each store answered
-    calm: bool = False  # the next report follows after `CALM_INTERVAL_S`, or as soon as a probe changes
+    calm: NotStored[bool] = False  # the next report follows after `CALM_INTERVAL_S`, or as soon as a probe changes
 
     def of(self, site: str) -> PostgresObservation:
         """Return what the monitor has observed of the PostgreSQL at ``site``, or `NOT_OBSERVED`."""
@@ -130,39 +128,15 @@ def key_of(vantage: str) -> str:
     return f"{PREFIX}{vantage}"
 
 
-def encode(report: MonitorReport, keyring: Keyring, nonce: bytes) -> bytes:
-    """Encrypt the report, bound to its key: a store cannot present it as the report of another monitor."""
-    record = asdict(report)
-    if record.pop("calm"):
-        record["store_ms"][_CALM] = CALM_INTERVAL_S
-    return _FORMAT.seal(record, key_of(report.vantage), keyring, nonce)
+def stored_report(report: MonitorReport) -> MonitorReport:
+    """Return a report as it is stored, with the mark of a calm monitor."""
+    return replace(report, store_ms={**report.store_ms, _CALM: CALM_INTERVAL_S}) if report.calm else report
 
 
-def decode(body: bytes, key: str, keyring: Keyring) -> MonitorReport:
-    """Decrypt the monitor's report that is stored under ``key``. Raises Damaged if it is not valid for that key."""
-    return _FORMAT.open(body, key, keyring, _report_from)
-
-
-def _report_from(record: dict[str, Any]) -> MonitorReport:
+def report_from(record: dict[str, Any]) -> MonitorReport:
     """Build a monitor's report from its decrypted JSON record, which is modified."""
-    record["sites"] = {name: _primary(seen) for name, seen in record["sites"].items()}
-    draas = record["draas"]
-    record["draas"] = LeaderObservation(**{**draas, "seen": ProbeResult(draas["seen"])})
-    record["stores"] = {name: ProbeResult(seen) for name, seen in record["stores"].items()}
-    return MonitorReport(**record, calm=bool(record.get("store_ms", {}).pop(_CALM, 0)))
-
-
-def _primary(record: Mapping[str, Any]) -> PostgresObservation:
-    """Build the observation of one site's PostgreSQL from its part of a report's JSON record."""
-    probe_results = {name: ProbeResult(record[name]) for name in ("host", "process", "sql", "write")}
-    return PostgresObservation(
-        **{
-            **record,
-            **probe_results,
-            "condition": ServerCondition(record["condition"]),
-            "waits": WriteWait(record["waits"]),
-        }
-    )
+    is_calm = bool(record.get("store_ms", {}).pop(_CALM, 0))
+    return from_json(MonitorReport, record, calm=is_calm)
 
 
 class ReportFreshness:

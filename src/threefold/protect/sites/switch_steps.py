@@ -30,6 +30,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 
 SWITCHES: Final = "switches"
 _FORMAT: Final = DocumentFormat("switch", sort_keys=True)
@@ -73,8 +74,8 @@ class SwitchStep:
     kind: StepKind
     by: str
     at: str
-    seconds: float
-    facts: Mapping[str, Any] = field(default_factory=dict)
+    seconds: Mandatory[float]
+    facts: Mandatory[Mapping[str, Any]] = field(default_factory=dict)
 
     def lsn(self, name: str) -> Lsn:
         """Return the step's fact ``name`` as an LSN."""
@@ -239,19 +240,12 @@ def key_of(number: int, k: int) -> str:
 
 def encode(step: SwitchStep, key: str, keyring: Keyring, nonce: bytes) -> bytes:
     """Encrypt a step as the body to store under ``key``, to which it is bound."""
-    record = {"kind": step.kind.value, "by": step.by, "at": step.at, "seconds": step.seconds, "facts": step.facts}
-    return _FORMAT.seal(record, key, keyring, nonce)
+    return _FORMAT.seal(step, key, keyring, nonce)
 
 
 def decode(body: bytes, key: str, keyring: Keyring) -> SwitchStep:
     """Decrypt the step that is stored under ``key``. Raises Damaged, also for a valid step of another key."""
-    return _FORMAT.open(body, key, keyring, _step_from)
-
-
-def _step_from(record: Mapping[str, Any]) -> SwitchStep:
-    """Build a step from its decrypted JSON record."""
-    kind = StepKind(record["kind"])
-    return SwitchStep(kind, str(record["by"]), str(record["at"]), float(record["seconds"]), dict(record["facts"]))
+    return _FORMAT.open(body, key, keyring, reader_of(SwitchStep))
 
 
 def agent_named(site: str) -> str:

@@ -9,25 +9,24 @@ from __future__ import annotations
 
 from collections.abc import Container, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from operator import attrgetter
+from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.remedy import Command, Remedy
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.postgres.replication.checksum_failures import FailedFile, RelationDataFile
 from threefold.postgres.sql import read_only_session
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault import manifest
 from threefold.storage.vault.manifest import DamagedFile
 
 KEY: Final = "beacons/damaged-pages"
-_FORMAT: Final = DocumentFormat("damaged pages")
-_TIMEOUT_S: Final = 5.0
 _MAX_FILES: Final = 50
 _APPLICATION: Final = "threefold look"
 _DATABASES: Final = "SELECT oid::bigint, datname FROM pg_database"
@@ -79,8 +78,8 @@ class ServerDamage:
 class KnownDamage:
     """The content of the beacon: the damage of each server. The copy with the highest ``number`` counts."""
 
-    number: int = 0
-    servers: tuple[ServerDamage, ...] = ()
+    number: Mandatory[int] = 0
+    servers: Mandatory[tuple[ServerDamage, ...]] = ()
 
     def after(self, found: ServerDamage, unread: Container[str] | None) -> tuple[ServerDamage, ...]:
         """Return the beacon's entries after a snapshot has ``found`` this damage, or none, on one server.
@@ -96,15 +95,15 @@ class KnownDamage:
         return tuple(sorted((each for each in (*current.values(), found) if each.files), key=lambda each: each.server))
 
 
-async def read_damage(stores: Mapping[str, ObjectStore], keyring: Keyring) -> KnownDamage | None:
-    """Read from the stores which damaged pages are known, or return None if too few stores answer.
+_BEACON: Final[Beacon[KnownDamage]] = Beacon(
+    KEY, DocumentFormat("damaged pages"), reader_of(KnownDamage), order=attrgetter("number"), timeout_s=5.0
+)
 
-    A copy under a retired master key counts as absent.
-    """
-    copies = await read_beacon(stores, KEY, lambda body: _FORMAT.open(body, KEY, keyring, _known), _TIMEOUT_S)
-    if len(copies.by_store) + copies.absent + len(copies.unknown_keys) < QUORUM:
-        return None
-    return copies.newest(lambda each: each.number) or KnownDamage()
+
+async def read_damage(stores: Mapping[str, ObjectStore], keyring: Keyring) -> KnownDamage | None:
+    """Read from the stores which damaged pages are known, or return None if too few stores answer."""
+    copies = await _BEACON.read(stores, keyring)
+    return (copies.newest or KnownDamage()) if copies.is_known else None
 
 
 async def record_damage(
@@ -124,18 +123,7 @@ async def record_damage(
     servers = known.after(found, unread)
     if servers == known.servers:
         return True
-    body = _FORMAT.seal(asdict(KnownDamage(known.number + 1, servers)), KEY, keyring, nonce_from(clock.new_id()))
-    answers = await write_beacon(stores, KEY, body, _TIMEOUT_S, wait_for_all=True)
-    return sum(answer is None for answer in answers.values()) >= QUORUM
-
-
-def _known(record: Mapping[str, Any]) -> KnownDamage:
-    """Build the content of the beacon from its stored JSON."""
-    servers = (
-        ServerDamage(each["server"], each["history"], each["since"], manifest.damage_from_json(each["files"]))
-        for each in record["servers"]
-    )
-    return KnownDamage(record["number"], tuple(servers))
+    return await _BEACON.publish(stores, KnownDamage(known.number + 1, servers), keyring, clock, wait_for_all=True)
 
 
 async def with_relations(failed: Sequence[FailedFile], dsn: str) -> tuple[DamagedFile, ...]:

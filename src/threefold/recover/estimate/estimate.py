@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from threefold.kernel.output.words import duration, plural, size
+from threefold.kernel.parsing.json_records import Mandatory, from_json
 
 # The defaults describe a small machine near its stores.
 FIXED_S: Final = 3.0  # for finding the recovery point, and for the start and the promotion of PostgreSQL
@@ -37,29 +38,29 @@ class Sizes:
 class Rate:
     """An amount for each second. The drill that began at ``drill_at`` measured it on ``machine``; empty: a default."""
 
-    per_second: float
-    drill_at: str = ""
-    machine: str = ""
+    per_second: Mandatory[float]
+    drill_at: Mandatory[str] = ""
+    machine: Mandatory[str] = ""
 
 
 @dataclass(frozen=True, slots=True)
 class FixedTime:
     """The time that does not depend on the sizes. ``drill_at`` and ``machine`` are as in `Rate`."""
 
-    seconds: float
-    drill_at: str = ""
-    machine: str = ""
+    seconds: Mandatory[float]
+    drill_at: Mandatory[str] = ""
+    machine: Mandatory[str] = ""
 
 
 @dataclass(frozen=True, slots=True)
 class Rates:
     """The rate for each field of `Sizes`, and the fixed time."""
 
-    snapshot_bytes: Rate = Rate(DEFAULT_SNAPSHOT_BYTES_S)
-    log_bytes: Rate = Rate(DEFAULT_LOG_BYTES_S)
-    files: Rate = Rate(DEFAULT_FILES_S)
-    file_bytes: Rate = Rate(DEFAULT_FILE_BYTES_S)
-    fixed: FixedTime = FixedTime(FIXED_S)
+    snapshot_bytes: Mandatory[Rate] = Rate(DEFAULT_SNAPSHOT_BYTES_S)
+    log_bytes: Mandatory[Rate] = Rate(DEFAULT_LOG_BYTES_S)
+    files: Mandatory[Rate] = Rate(DEFAULT_FILES_S)
+    file_bytes: Mandatory[Rate] = Rate(DEFAULT_FILE_BYTES_S)
+    fixed: Mandatory[FixedTime] = FixedTime(FIXED_S)
 
 
 DEFAULT_RATES: Final = Rates()
@@ -123,15 +124,12 @@ def rates_after(earlier: Rates, sizes: Sizes, measured: Times, drill_at: str, ma
 def rates_from(record: Any) -> Rates:
     """Read rates from JSON, without the fields of later versions. Absent or invalid ones are the defaults."""
     try:
-        found = [record[name] for name in ("snapshot_bytes", "log_bytes", "files", "file_bytes")]
-        rates = [Rate(float(each["per_second"]), str(each["drill_at"]), str(each["machine"])) for each in found]
-        fixed = FixedTime(
-            float(record["fixed"]["seconds"]), str(record["fixed"]["drill_at"]), str(record["fixed"]["machine"])
-        )
-    except (LookupError, TypeError, ValueError):
+        rates = from_json(Rates, record)
+    except ValueError:
         return DEFAULT_RATES
-    is_valid = fixed.seconds > 0 and all(each.per_second > 0 for each in rates)
-    return Rates(rates[0], rates[1], rates[2], rates[3], fixed) if is_valid else DEFAULT_RATES
+    speeds = (rates.snapshot_bytes, rates.log_bytes, rates.files, rates.file_bytes)
+    is_valid = rates.fixed.seconds > 0 and all(each.per_second > 0 for each in speeds)
+    return rates if is_valid else DEFAULT_RATES
 
 
 def _times(*parts: float) -> Times:

@@ -36,8 +36,8 @@ from enum import Enum
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.output.json_value import json_value
+from threefold.kernel.parsing.json_records import Mandatory, from_json
 from threefold.storage.files.file_version import Kind, Version, microseconds
 from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
 
@@ -84,7 +84,7 @@ class Moment:
 
     part: int
     timeline: int
-    forks: Forks = ()
+    forks: Mandatory[Forks] = ()
     end: int = NO_LIMIT
     committed: int = 0
     committed_at: datetime | None = None
@@ -112,7 +112,7 @@ class RecoveryRecord:
     timeline: int
     made_at: datetime
     moment: Moment
-    confirmed_early: bool = False
+    confirmed_early: Mandatory[bool] = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -489,17 +489,4 @@ def moment_json(moment: Moment) -> Any:
 
 def parse_moment(saved: Mapping[str, Any]) -> Moment:
     """Read a moment from the JSON value that `moment_json` has made of it."""
-    fields = known_fields(Moment, saved)
-    times = {name: saved.get(name) for name in ("committed_at", "at", "recovered_at")}
-    fields |= {name: text and datetime.fromisoformat(text) for name, text in times.items()}
-    fields["forks"] = tuple(map(tuple, saved["forks"]))
-    fields["recoveries"] = tuple(map(parse_recovery, saved.get("recoveries", ())))
-    return Moment(**fields)
-
-
-def parse_recovery(saved: Mapping[str, Any]) -> RecoveryRecord:
-    """Read the record of a recovery from a JSON object with its fields."""
-    made_at = datetime.fromisoformat(saved["made_at"])
-    return RecoveryRecord(
-        saved["server"], saved["timeline"], made_at, parse_moment(saved["moment"]), saved["confirmed_early"]
-    )
+    return from_json(Moment, saved)

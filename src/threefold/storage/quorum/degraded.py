@@ -14,7 +14,7 @@ reports a declaration that it finds on any store. While no store answers, the de
 from __future__ import annotations
 
 from collections.abc import Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.notes import Doubt
+from threefold.kernel.parsing.json_records import Mandatory, NotStored, from_json, refuse_later_fields
 from threefold.storage.quorum.period_keys import PERIODS, place_of
 
 DEGRADED: Final = "degraded"
@@ -44,8 +45,8 @@ class Declaration:
     at: str  # wall-clock time, for messages
     host: str
     switch: int  # the number of the newest switch when the DRaaS server became the leader
-    end: Lsn | None = None
-    name: str = ""  # the key of a period or a limit; not stored, because earlier releases accept no other fields
+    end: Mandatory[Lsn | None] = None
+    name: NotStored[str] = ""  # the key of a period or a limit; earlier releases accept no further field
 
     @property
     def key(self) -> str:
@@ -77,14 +78,10 @@ class Declaration:
         """Return the time of the declaration as messages show it, such as "2025-03-01 14:05:09 UTC"."""
         return f"{datetime.fromisoformat(self.at):%Y-%m-%d %H:%M:%S} UTC"
 
-    def record(self) -> dict[str, Any]:
-        """Return the fields that are stored in the object: all but ``name``, which is the object's key."""
-        return {name: value for name, value in asdict(self).items() if name != "name"}
-
 
 def encode(declaration: Declaration, keyring: Keyring, nonce: bytes) -> bytes:
     """Return the encrypted object for a declaration, which is valid only under the declaration's key."""
-    return _FORMAT.seal(declaration.record(), declaration.key, keyring, nonce)
+    return _FORMAT.seal(declaration, declaration.key, keyring, nonce)
 
 
 def decode(body: bytes, key: str, keyring: Keyring) -> Declaration:
@@ -95,8 +92,8 @@ def decode(body: bytes, key: str, keyring: Keyring) -> Declaration:
 
 def _declaration_from(record: dict[str, Any], name: str) -> Declaration:
     """Build a declaration from its stored fields. ``name`` is the key of a period or a limit, and empty for a spool."""
-    start, end = Lsn(record.pop("start")), record.pop("end")
-    return Declaration(**record, start=start, end=None if end is None else Lsn(end), name=name)
+    refuse_later_fields(Declaration, record)
+    return from_json(Declaration, record, name=name)
 
 
 def concerns(key: str, system: int, timeline: int) -> bool:

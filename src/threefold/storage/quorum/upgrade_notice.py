@@ -17,23 +17,24 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.output.finding import Origin
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.constants import QUORUM
-from threefold.storage.stores.beacons import decode_copies, write_beacon
+from threefold.storage.stores.beacons import Beacon, Certainty
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unreadable
 from threefold.storage.stores.time_limits import line_timeout
 
 KEY: Final = "beacons/upgrade"
-_FORMAT: Final = DocumentFormat("upgrade")
 _TIMEOUT_S: Final = 5.0
 _MAX_COPY_ROUNDS: Final = 3
 _STORES_HINT: Final = "see `threefold store status`, then try again"
@@ -55,12 +56,12 @@ class UpgradeNotice:
     The default is the state of a system that was never upgraded. Times are ISO 8601.
     """
 
-    number: int = 0  # grows with each write
-    written: str = ""
-    since: str = ""  # when the upgrade began; "": none is in progress
-    to_major: int = 0  # 0: the major version stays
-    databases: tuple[str, ...] = ()  # of the primary when the upgrade began
-    successor: Successor | None = None  # the newest one; it stays after the upgrade has finished
+    number: Mandatory[int] = 0  # grows with each write
+    written: Mandatory[str] = ""
+    since: Mandatory[str] = ""  # when the upgrade began; "": none is in progress
+    to_major: Mandatory[int] = 0  # 0: the major version stays
+    databases: Mandatory[tuple[str, ...]] = ()  # of the primary when the upgrade began
+    successor: Mandatory[Successor | None] = None  # the newest one; it stays after the upgrade has finished
 
     @property
     def in_progress(self) -> bool:
@@ -82,6 +83,17 @@ class UpgradeNotice:
         return self.successor is not None and self.successor.after_part >= part
 
 
+_order: Final = attrgetter("number", "written")
+_BEACON: Final[Beacon[UpgradeNotice]] = Beacon(
+    KEY,
+    DocumentFormat("upgrade"),
+    reader_of(UpgradeNotice),
+    order=_order,
+    certainty=Certainty.INTACT_OR_DAMAGED,
+    timeout_s=_TIMEOUT_S,
+)
+
+
 async def find_notice(
     stores: Mapping[str, ObjectStore], keyring: Keyring, within: float = _TIMEOUT_S
 ) -> tuple[UpgradeNotice, bool]:
@@ -99,12 +111,9 @@ async def find_notice(
                 async with line_timeout(within):
                     done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             answers = {name: task.result() for name, task in tasks.items() if task.done()}
-            copies = decode_copies(answers, lambda body: _open(body, keyring))
-            # Damaged copies do not count, unless no other answer can follow: the notice could never be replaced.
-            complete = not (pending or copies.unknown_keys or any(isinstance(a, Unknown) for a in answers.values()))
-            certain = complete or len(copies.by_store) + copies.absent >= QUORUM
-            if certain or not done or not pending:
-                return copies.newest(_order) or UpgradeNotice(), certain
+            copies = _BEACON.copies_in(answers, keyring, len(stores))
+            if copies.is_known or not done or not pending:
+                return copies.newest or UpgradeNotice(), copies.is_known
     finally:
         await cancel_and_wait(*pending)
 
@@ -130,8 +139,7 @@ async def write_notice(
     accept it: it is unknown then which notice readers find.
     """
     notice = replace(changed, number=changed.number + 1, written=clock.now().isoformat(timespec="milliseconds"))
-    body = _FORMAT.seal(asdict(notice), KEY, keyring, nonce_from(clock.new_id()))
-    answers = await write_beacon(stores, KEY, body, _TIMEOUT_S)
+    answers = await _BEACON.write(stores, notice, keyring, clock)
     accepted = {name: stores[name] for name, answer in answers.items() if answer is None}
     if len(accepted) < QUORUM:
         raise Unavailable("fewer than two stores accepted the notice of the upgrade", hint=_STORES_HINT)
@@ -147,7 +155,7 @@ async def copy_notice(stores: Mapping[str, ObjectStore], targets: Collection[str
     for _ in range(_MAX_COPY_ROUNDS):
         answers = await answers_before_deadline(stores, lambda store: store.read(KEY), _TIMEOUT_S)
         known = {name: a for name, a in answers.items() if isinstance(a, Unreadable) or not isinstance(a, Unknown)}
-        copies = decode_copies(known, lambda body: _open(body, keyring)).by_store
+        copies = _BEACON.copies_in(known, keyring).by_store
         newest = max(copies, key=lambda name: _order(copies[name]), default="")
         body = known.get(newest)
         if not isinstance(body, bytes):
@@ -163,27 +171,8 @@ async def copy_notice(stores: Mapping[str, ObjectStore], targets: Collection[str
 def _is_behind(answer: object, newest: UpgradeNotice, keyring: Keyring) -> bool:
     """Decide whether a store needs the ``newest`` notice: its ``answer`` shows an older one, a damaged one or none."""
     try:
-        return not isinstance(answer, bytes) or _order(_open(answer, keyring)) < _order(newest)
+        return not isinstance(answer, bytes) or _order(_BEACON.decode(answer, keyring)) < _order(newest)
     except UnknownMasterKey:
         return False  # it may be newer
     except Damaged:
         return True
-
-
-def _order(notice: UpgradeNotice) -> tuple[int, str]:
-    """Return the sort key by which the newest upgrade notice is chosen: its number, and then its time."""
-    return notice.number, notice.written
-
-
-def _open(body: bytes, keyring: Keyring) -> UpgradeNotice:
-    """Decrypt a stored upgrade notice. Raises Damaged."""
-    return _FORMAT.open(body, KEY, keyring, _notice_from)
-
-
-def _notice_from(record: Mapping[str, Any]) -> UpgradeNotice:
-    """Build an upgrade notice from its stored JSON."""
-    found = record["successor"]
-    successor = Successor(found["after_part"], found["system_identifier"], found["reason"]) if found else None
-    return UpgradeNotice(
-        record["number"], record["written"], record["since"], record["to_major"], tuple(record["databases"]), successor
-    )

@@ -10,17 +10,15 @@ A record has the counts of one verb for the last `DAYS_KEPT` calendar days. Each
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import astuple, dataclass, field, fields, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
-from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat
+from threefold.kernel.parsing.json_records import Mandatory, from_json, to_json
 from threefold.storage.kinds import kind_of
 from threefold.storage.stores.health import StoreOperation, Traffic
 
 PREFIX: Final = "beacons/traffic-"
-_FORMAT: Final = DocumentFormat("traffic", compressed=True)
 DAYS_KEPT: Final = 30
 _MAX_RECOVERIES: Final = 20
 
@@ -104,14 +102,13 @@ class Recovered:
 class TrafficRecord:
     """The counts of one verb. ``since``, ``until``: the start and the last update (ISO 8601). ``days``: by UTC date."""
 
-    since: str = ""
-    until: str = ""
-    beat: int = 0
+    since: Mandatory[str] = ""
+    until: Mandatory[str] = ""
+    beat: Mandatory[int] = 0
     days: dict[str, dict[Cell, Count]] = field(default_factory=dict)
-    recovered: list[Recovered] = field(default_factory=list)
-    earlier_build: str = (
-        ""  # when a build that does not register last wrote the record (protect/registry/feature_registry.py)
-    )
+    recovered: Mandatory[list[Recovered]] = field(default_factory=list)
+    # When a build that does not register last wrote the record (protect/registry/feature_registry.py).
+    earlier_build: str = ""
 
     def add(
         self, began: datetime, now: datetime, counts: Mapping[Cell, Count], recovered: Iterable[Recovered] = ()
@@ -154,32 +151,17 @@ def key_of(verb: str) -> str:
     return f"{PREFIX}{verb}"
 
 
-def encode(record: TrafficRecord, verb: str, keyring: Keyring, nonce: bytes) -> bytes:
-    stored = {
-        "since": record.since,
-        "until": record.until,
-        "beat": record.beat,
-        "days": {
-            day: [[store, purpose, operation.value, *asdict(count).values()] for (store, purpose, operation), count in
-                  counts.items()]
-            for day, counts in record.days.items()
-        },
-        "recovered": [asdict(each) for each in record.recovered],
-        "earlier_build": record.earlier_build,
-    }  # fmt: skip
-    return _FORMAT.seal(stored, key_of(verb), keyring, nonce)
+def stored_counts(record: TrafficRecord) -> object:
+    """Lay out a record for the stores: each cell and its count are one row."""
+    days = {day: [[*cell, *astuple(count)] for cell, count in counts.items()] for day, counts in record.days.items()}
+    return to_json(replace(record, days={})) | {"days": days}
 
 
-def decode(body: bytes, verb: str, keyring: Keyring) -> TrafficRecord:
-    """Decrypt and decode a record. Raises Damaged."""
-    return _FORMAT.open(body, key_of(verb), keyring, _record_from)
-
-
-def _record_from(stored: Mapping[str, Any]) -> TrafficRecord:
+def counts_from(stored: Mapping[str, Any]) -> TrafficRecord:
+    """Read a result of `stored_counts`."""
     days = {
         day: {(store, purpose, StoreOperation(name)): Count(*counts) for store, purpose, name, *counts in rows}
         for day, rows in stored["days"].items()
     }
-    recovered = [Recovered(**each) for each in stored["recovered"]]
     earlier_build = stored.get("earlier_build", stored["until"])  # such a build drops the field
-    return TrafficRecord(stored["since"], stored["until"], stored["beat"], days, recovered, earlier_build)
+    return from_json(TrafficRecord, stored, days=days, earlier_build=earlier_build)

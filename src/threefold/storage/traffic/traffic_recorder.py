@@ -14,12 +14,13 @@ The files agent saves its counts only while it works, because an idle one sends 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from operator import attrgetter
 from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import nonce_from
-from threefold.storage.stores.beacons import BeaconCopies, list_beacons, read_beacon, write_beacon
+from threefold.kernel.crypto.sealed_document import DocumentFormat
+from threefold.storage.stores.beacons import Beacon, Certainty, list_beacons
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import ObjectStore
@@ -31,17 +32,16 @@ from threefold.storage.traffic.request_counts import (
     Recovered,
     TrafficRecord,
     cells,
-    decode,
-    encode,
+    counts_from,
     key_of,
     new_counts,
+    stored_counts,
 )
 
 FIRST_S: Final = 60.0
 EVERY_S: Final = 600.0
 NOT_KEPT: Final = frozenset({"", "status"})
 _ACTIVITY_POLL_S: Final = 1.0
-_MIN_ANSWERS: Final = 2  # of three stores: at least one of any two has the newest record
 
 
 class TrafficRecorder:
@@ -85,15 +85,15 @@ class TrafficRecorder:
         stores = {name: store for name, store in self._stores.items() if name in answering}
         if not new or not stores:
             return
-        copies = await _read(stores, self._verb, self._keyring)
-        if len(copies.by_store) + copies.absent < _MIN_ANSWERS:
+        beacon = counts_beacon(self._verb)
+        copies = await beacon.read(stores, self._keyring, wait_for_all=True)
+        if not copies.is_known:
             return  # a newer record may exist, and must not be overwritten
-        record = copies.newest(_beat) or TrafficRecord()
+        record = copies.newest or TrafficRecord()
         record.beat += 1
         at = self._clock.now()
         record.add(self._uncounted_since, at, new, self._recovered)
-        body = encode(record, self._verb, self._keyring, nonce_from(self._clock.new_id()))
-        await write_beacon(stores, key_of(self._verb), body, wait_for_all=True)
+        await beacon.write(stores, record, self._keyring, self._clock, wait_for_all=True)
         self._saved, self._recovered, self._uncounted_since = now, [], at
 
 
@@ -110,7 +110,7 @@ async def while_idle(verb: str, stores: Mapping[str, ObservedStore], clock: Cloc
 
 async def read_record(stores: Mapping[str, ObjectStore], verb: str, keyring: Keyring) -> TrafficRecord:
     """Read the newest record of a verb from all stores; an empty record if there is none."""
-    return (await _read(stores, verb, keyring)).newest(_beat) or TrafficRecord()
+    return (await counts_beacon(verb).read(stores, keyring, wait_for_all=True)).newest or TrafficRecord()
 
 
 async def read_traffic(stores: Mapping[str, ObjectStore], keyring: Keyring) -> dict[str, TrafficRecord]:
@@ -119,9 +119,13 @@ async def read_traffic(stores: Mapping[str, ObjectStore], keyring: Keyring) -> d
     return {verb: await read_record(stores, verb, keyring) for verb in verbs}
 
 
-async def _read(stores: Mapping[str, ObjectStore], verb: str, keyring: Keyring) -> BeaconCopies[TrafficRecord]:
-    return await read_beacon(stores, key_of(verb), lambda body: decode(body, verb, keyring), wait_for_all=True)
-
-
-def _beat(record: TrafficRecord) -> int:
-    return record.beat
+def counts_beacon(verb: str) -> Beacon[TrafficRecord]:
+    """Return the beacon with the counts of a verb."""
+    return Beacon(
+        key_of(verb),
+        DocumentFormat("traffic", compressed=True),
+        counts_from,
+        to_stored=stored_counts,
+        order=attrgetter("beat"),
+        certainty=Certainty.INTACT_ONLY,
+    )

@@ -39,13 +39,14 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Final, Protocol
+from typing import Final, Protocol
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Damaged
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.parsing.json_records import Mandatory, NotStored, from_json
 from threefold.storage.stores.store import ABSENT, Gone, ObjectStore, Unknown, list_keys
 from threefold.storage.stores.strays import is_stray
 from threefold.storage.vault.presence import Presence
@@ -67,11 +68,11 @@ class Mark:
     delete intent, and is empty for a mark. ``boot`` identifies the writer's monotonic clock, which showed ``uptime_s``.
     """
 
-    id: str
+    id: NotStored[str]
     at: datetime
     keys: frozenset[str]
-    kept: tuple[str, ...] = ()
-    sentence: str = ""
+    kept: Mandatory[tuple[str, ...]] = ()
+    sentence: NotStored[str] = ""
     boot: str = ""
     uptime_s: float = 0.0
 
@@ -130,33 +131,13 @@ def is_barrier(key: str) -> bool:
 
 def encode(mark: Mark, keyring: Keyring, nonce: bytes) -> bytes:
     """Return the encrypted object that stores a mark or a delete intent."""
-    record = {
-        "at": mark.at.isoformat(),
-        "keys": sorted(mark.keys),
-        "kept": mark.kept,
-        "boot": mark.boot,
-        "uptime_s": mark.uptime_s,
-    }
-    return _FORMAT.seal(record, mark.key, keyring, nonce)
+    return _FORMAT.seal(mark, mark.key, keyring, nonce)
 
 
 def decode(key: str, body: bytes, keyring: Keyring) -> Mark:
     """Decode a mark or a delete intent. Raises Damaged."""
     name, _, run = key.rpartition("/")[2].removesuffix(_INTENT_SUFFIX).partition(".")
-
-    def read(record: Mapping[str, Any]) -> Mark:
-        """Build the mark from its stored JSON, with the ids from its object key."""
-        return Mark(
-            name,
-            datetime.fromisoformat(record["at"]),
-            frozenset(record["keys"]),
-            tuple(record["kept"]),
-            run,
-            record.get("boot", ""),
-            record.get("uptime_s", 0.0),
-        )
-
-    return _FORMAT.open(body, key, keyring, read)
+    return _FORMAT.open(body, key, keyring, lambda record: from_json(Mark, record, id=name, sentence=run))
 
 
 async def read_marks(stores: Mapping[str, ObjectStore] | Sequence[ObjectStore], keyring: Keyring) -> Marks:

@@ -27,8 +27,8 @@ from __future__ import annotations
 import json
 import struct
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -37,7 +37,7 @@ import zstandard
 from threefold.kernel.crypto.keys import SEAL_OVERHEAD_BYTES, Keyring
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.storage.vault import server_record
+from threefold.kernel.parsing.json_records import Mandatory, NotStored, TextLsn, from_json, to_json
 from threefold.storage.vault.chunker import CHUNK_ID_BYTES
 from threefold.storage.vault.pack import ChunkLocation, pack_key
 from threefold.storage.vault.patches import Patch
@@ -66,8 +66,8 @@ class DamagedFile:
 
     path: str
     pages: int
-    blocks: tuple[int, ...] = ()
-    relation: str = ""
+    blocks: Mandatory[tuple[int, ...]] = ()
+    relation: Mandatory[str] = ""
 
     def __str__(self) -> str:
         """Describe the damage for a message, such as "table t in database d (file base/5/16384, block 7)"."""
@@ -84,11 +84,6 @@ def damage_text(files: Sequence[DamagedFile]) -> str:
     """Return the text with which a message names the first three damaged files, and counts the others."""
     more = len(files) - _MAX_NAMED
     return "; ".join(map(str, files[:_MAX_NAMED])) + (f"; and {more} more" if more > 0 else "")
-
-
-def damage_from_json(records: Iterable[Mapping[str, Any]]) -> tuple[DamagedFile, ...]:
-    """Rebuild the list of files with damaged pages from its stored JSON form."""
-    return tuple(DamagedFile(each["path"], each["pages"], tuple(each["blocks"]), each["relation"]) for each in records)
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,8 +107,8 @@ class Summary:
     major: int  # PostgreSQL's major version
     segment_size: int
     timeline: int
-    start: Lsn  # where WAL replay starts
-    stop: Lsn  # where the restored database becomes consistent
+    start: TextLsn  # where WAL replay starts
+    stop: TextLsn  # where the restored database becomes consistent
     started: datetime  # by the local clock, for display
     stopped: datetime  # by the primary's clock, read after the stop, so no commit before ``stop`` has a later time
     size: int  # of all files, uncompressed
@@ -121,7 +116,7 @@ class Summary:
     tablespaces: tuple[Tablespace, ...] = ()
     part: int = 0  # the part of the log with its WAL (storage/quorum/log_parts.py)
     damaged_pages: tuple[DamagedFile, ...] = ()  # the server had them, and they were copied as they are
-    is_single: bool = False  # prune has left a gap in the log after it. This is not in the manifest (copy_records.py)
+    is_single: NotStored[bool] = False  # prune has left a gap in the log after it
 
     @property
     def wal_begin(self) -> Lsn:
@@ -222,7 +217,7 @@ def encode(manifest: Manifest, keyring: Keyring, random_hex: str) -> bytes:
         "backup_manifest": manifest.backup_manifest,
     }
     if manifest.server is not None:
-        body["server"] = server_record.to_json(manifest.server)
+        body["server"] = to_json(manifest.server)
     if manifest.data_checksums is not None:
         body["data_checksums"] = manifest.data_checksums
     parts = [zstandard.compress(json.dumps(part).encode()) for part in (_summary_record(manifest.summary), body)]
@@ -287,8 +282,8 @@ def _file(record: Sequence[Any]) -> File:
 def _server(stored: Mapping[str, Any] | None) -> ServerRecord | None:
     """Decode a manifest's server record. Return None if it is missing or invalid: a restore works without it."""
     try:
-        return None if stored is None else server_record.from_json(stored)
-    except (TypeError, ValueError):
+        return None if stored is None else from_json(ServerRecord, stored)
+    except ValueError:
         return None
 
 
@@ -312,44 +307,12 @@ def _open(snapshot: str, keyring: Keyring, header: bytes, part: int, sealed: byt
 
 def _summary_record(summary: Summary) -> dict[str, Any]:
     """Convert a summary to the JSON object that the manifest stores."""
-    record: dict[str, Any] = {
-        "id": summary.id,
-        "label": summary.label,
-        "system_identifier": summary.system_identifier,
-        "major": summary.major,
-        "segment_size": summary.segment_size,
-        "timeline": summary.timeline,
-        "start": str(summary.start),
-        "stop": str(summary.stop),
-        "started": summary.started.astimezone(UTC).isoformat(),
-        "stopped": summary.stopped.astimezone(UTC).isoformat(),
-        "size": summary.size,
-        "files": summary.files,
-        "tablespaces": [[space.oid, space.location] for space in summary.tablespaces],
-    }
-    if summary.part:
-        record["part"] = summary.part
-    if summary.damaged_pages:
-        record["damaged_pages"] = [asdict(each) for each in summary.damaged_pages]
-    return record
+    in_utc = replace(summary, started=summary.started.astimezone(UTC), stopped=summary.stopped.astimezone(UTC))
+    record = to_json(in_utc) | {"tablespaces": [[space.oid, space.location] for space in summary.tablespaces]}
+    return {name: value for name, value in record.items() if value or name not in {"part", "damaged_pages"}}
 
 
 def _summary(record: Mapping[str, Any]) -> Summary:
     """Convert the JSON object of a stored manifest back to a summary."""
-    return Summary(
-        id=record["id"],
-        label=record["label"],
-        system_identifier=record["system_identifier"],
-        major=record["major"],
-        segment_size=record["segment_size"],
-        timeline=record["timeline"],
-        start=Lsn.parse(record["start"]),
-        stop=Lsn.parse(record["stop"]),
-        started=datetime.fromisoformat(record["started"]),
-        stopped=datetime.fromisoformat(record["stopped"]),
-        size=record["size"],
-        files=record["files"],
-        tablespaces=tuple(Tablespace(oid, location) for oid, location in record["tablespaces"]),
-        part=record.get("part", 0),
-        damaged_pages=damage_from_json(record.get("damaged_pages", ())),
-    )
+    tablespaces = tuple(Tablespace(oid, location) for oid, location in record["tablespaces"])
+    return from_json(Summary, record, tablespaces=tablespaces)

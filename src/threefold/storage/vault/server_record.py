@@ -9,25 +9,21 @@ The leader also stores a record as a document after each reload or restart (prot
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import PurePosixPath
-from typing import Any, Final, TypeVar
+from typing import Final
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
-
-T = TypeVar("T")
-Needs = TypeVar("Needs", "DatabaseNeeds", "ServerInstallation")
+from threefold.kernel.parsing.json_records import AsStored, NotStored, dump_record, load_record
 
 DOCUMENT_KIND: Final = "settings"
 CONF: Final = "postgresql.conf"
 HBA: Final = "pg_hba.conf"
 IDENT: Final = "pg_ident.conf"
-_NOT_STORED: Final = frozenset({"wal_changed", "document", "replaces_files"})
 _RULE_RIGHTS: Final = (
     "SELECT ON pg_hba_file_rules, pg_ident_file_mappings, pg_file_settings",
     "EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings(), pg_show_all_file_settings()",
@@ -52,12 +48,12 @@ class HbaRule:
     """A line of pg_hba.conf, as the view pg_hba_file_rules shows it."""
 
     type: str
-    database: Sequence[str]
-    user_name: Sequence[str]
+    database: AsStored[Sequence[str]]
+    user_name: AsStored[Sequence[str]]
     address: str | None
     netmask: str | None
     auth_method: str
-    options: Sequence[str] | None = None
+    options: AsStored[Sequence[str] | None] = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,9 +169,9 @@ class ServerRecord:
     processor: str = ""  # as in version(): x86_64, aarch64
     wal_linked: bool = False  # pg_wal is known to be a symbolic link
     # The following are not stored. A snapshot sets the first, a recovery the others.
-    wal_changed: float = 0.0  # a pg_wal that is a folder has been modified at this Unix time or later
-    document: str = ""  # the name of the newest document that was considered
-    replaces_files: bool = False  # the settings and rules are newer than the restored files
+    wal_changed: NotStored[float] = 0.0  # a pg_wal that is a folder has been modified at this Unix time or later
+    document: NotStored[str] = ""  # the name of the newest document that was considered
+    replaces_files: NotStored[bool] = False  # the settings and rules are newer than the restored files
 
     @property
     def build(self) -> Sequence[str] | None:
@@ -266,56 +262,14 @@ def revoke_rules(role: str) -> str:
 
 def to_document(record: ServerRecord) -> bytes:
     """Return the body of the document in which the leader stores a server record."""
-    return json.dumps(to_json(record), indent=1).encode()
+    return dump_record(record, indent=1)
 
 
 def from_document(name: str, body: bytes | None) -> ServerRecord:
     """Decode the stored server record ``name``. Raises Damaged if ``body`` is invalid, or None for "not found"."""
     try:
-        return from_json(json.loads(body or b""))
-    except (TypeError, ValueError, AttributeError):
+        return load_record(ServerRecord, body or b"")
+    except ValueError:
         raise Damaged(
             f"the stored settings {name} are missing or invalid", hint="run `threefold store scrub`"
         ) from None
-
-
-def to_json(record: ServerRecord) -> dict[str, Any]:
-    """Return the fields of a server record that are stored, as a dictionary for JSON."""
-    return {name: value for name, value in asdict(record).items() if name not in _NOT_STORED}
-
-
-def from_json(stored: Mapping[str, Any]) -> ServerRecord:
-    """Build a server record from its stored JSON. Raises TypeError or ValueError if that is invalid."""
-    record = _build(ServerRecord, stored)
-    return replace(
-        record,
-        invalid=tuple(record.invalid),
-        pending=tuple(record.pending),
-        known_dotted=None if record.known_dotted is None else tuple(record.known_dotted),
-        settings=_build_each(Setting, record.settings),
-        hba=None if record.hba is None else _build_each(HbaRule, record.hba),
-        ident=None if record.ident is None else _build_each(IdentMapping, record.ident),
-        slots=_build_each(LogicalSlot, record.slots),
-        databases=tuple(
-            _with_tuples(replace(each, collations=_build_each(Collation, each.collations)))
-            for each in _build_each(DatabaseNeeds, record.databases)
-        ),
-        installation=_with_tuples(_build(ServerInstallation, stored["installation"])) if record.installation else None,
-    )
-
-
-def _with_tuples(built: Needs) -> Needs:
-    """Replace the lists of JSON by tuples, so that a decoded record equals the encoded one."""
-    lists = {each.name: value for each in fields(built) if isinstance(value := getattr(built, each.name), list)}
-    return replace(built, **{name: tuple(value) for name, value in lists.items()})  # type: ignore[arg-type]
-
-
-def _build_each(kind: type[T], stored: Sequence[Any]) -> tuple[T, ...]:
-    """Build an instance of the dataclass ``kind`` from each of these JSON objects."""
-    return tuple(_build(kind, each) for each in stored)
-
-
-def _build(kind: type[T], stored: Mapping[str, Any]) -> T:
-    """Build the dataclass ``kind`` from a JSON object, ignoring fields that this version does not know."""
-    known = {each.name for each in fields(kind)}  # type: ignore[arg-type]
-    return kind(**{name: value for name, value in stored.items() if name in known})

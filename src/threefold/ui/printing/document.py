@@ -6,6 +6,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from threefold.kernel.parsing.json_records import Mandatory, from_json
+
 
 @dataclass(frozen=True, slots=True)
 class Paragraph:
@@ -27,7 +29,7 @@ class DocumentTable:
 
     columns: tuple[str, ...]
     rows: tuple[tuple[str, ...], ...]
-    empty: str = "None."
+    empty: Mandatory[str] = "None."
 
     def rectangular(self) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
         """The columns and the rows, filled with empty cells to the same length."""
@@ -57,7 +59,7 @@ class Document:
     title: str
     subtitle: str
     sections: tuple[DocumentSection, ...]
-    footer: str = ""
+    footer: Mandatory[str] = ""
 
     def as_record(self) -> dict[str, Any]:
         """The document for JSON. The stores keep this form, so its field names are part of a format."""
@@ -65,18 +67,5 @@ class Document:
 
     @classmethod
     def from_record(cls, record: Mapping[str, Any]) -> Document:
-        """Build a document from its JSON form. Raises KeyError or TypeError for an invalid record."""
-        sections = tuple(
-            DocumentSection(each["title"], tuple(map(_block, each["blocks"]))) for each in record["sections"]
-        )
-        return cls(record["title"], record["subtitle"], sections, record["footer"])
-
-
-def _block(record: Mapping[str, Any]) -> Block:
-    if "text" in record:
-        return Paragraph(record["text"])
-    if "pairs" in record:
-        return FactList(tuple((label, value) for label, value in record["pairs"]))
-    if "columns" in record:
-        return DocumentTable(tuple(record["columns"]), tuple(map(tuple, record["rows"])), record["empty"])
-    return Subheading(record["title"])
+        """Build a document from its JSON form. Raises ValueError for an invalid record."""
+        return from_json(cls, record)

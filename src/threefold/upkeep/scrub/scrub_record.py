@@ -2,7 +2,7 @@
 
 The record includes the cursor of an interrupted scrub, because the DRaaS server keeps no state on disk. Safety does not
 depend on the record (invariant 2). If it is lost, the next scrub starts from the beginning, and the scores lose their
-history. The record is encrypted like every other object.
+history. The record is encrypted like every other object. Earlier releases reject one with a further field.
 
 The cursor is a place in the order in which a scrub visits the kinds of objects (`remaining_prefixes`).
 """
@@ -10,14 +10,16 @@ The cursor is a place in the order in which a scrub visits the kinds of objects 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
-from typing import Any, Final
+from dataclasses import dataclass, field, replace
+from operator import attrgetter
+from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.storage.kinds import Care, kind_of, prefixes_with
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon
 from threefold.storage.stores.store import ObjectStore
 from threefold.upkeep.scrub.repair import Defect
 from threefold.upkeep.scrub.score import Tally
@@ -48,9 +50,9 @@ class ScrubRecord:
     objects: dict[str, int] = field(default_factory=dict)  # store → number of objects read and verified
     bytes: dict[str, int] = field(default_factory=dict)
     counts: dict[str, dict[str, int]] = field(default_factory=dict)  # store → missing, damaged, ... and mended
-    findings: list[Defect] = field(default_factory=list)
+    findings: Mandatory[list[Defect]] = field(default_factory=list)
     away: dict[str, str] = field(default_factory=dict)
-    days: dict[str, dict[str, Tally]] = field(default_factory=dict)  # date → store → tally
+    days: Mandatory[dict[str, dict[str, Tally]]] = field(default_factory=dict)  # date → store → tally
 
     @property
     def is_complete(self) -> bool:
@@ -97,34 +99,22 @@ def _severity(finding: Defect) -> int:
     return 2 if finding.what == "lost" else 1
 
 
-def encode(record: ScrubRecord, keyring: Keyring, nonce: bytes) -> bytes:
-    """Encrypt a scrub record into the bytes that the stores keep."""
-    return _FORMAT.seal(asdict(record), KEY, keyring, nonce)
-
-
-def decode(body: bytes, keyring: Keyring) -> ScrubRecord:
-    """Decrypt and parse a stored scrub record. Raises Damaged."""
-    return _FORMAT.open(body, KEY, keyring, _record_from)
-
-
-def decode_complete(body: bytes, keyring: Keyring) -> str:
-    """Return the start time of the newest complete scrub, from the body of `COMPLETE_KEY`. Raises Damaged."""
-    return _FORMAT.open(body, COMPLETE_KEY, keyring, lambda stored: str(stored["started"]))
-
-
-def _record_from(stored: dict[str, Any]) -> ScrubRecord:
-    """Build a scrub record from its stored JSON form."""
-    stored["findings"] = [Defect(**each) for each in stored["findings"]]
-    stored["days"] = {
-        day: {store: Tally(**tally) for store, tally in stores.items()} for day, stores in stored["days"].items()
-    }
-    return ScrubRecord(**stored)
+BEACON: Final[Beacon[ScrubRecord]] = Beacon(
+    KEY, _FORMAT, reader_of(ScrubRecord), order=attrgetter("started", "beat"), timeout_s=None
+)
+COMPLETE_BEACON: Final[Beacon[str]] = Beacon(
+    COMPLETE_KEY,
+    _FORMAT,
+    lambda stored: str(stored["started"]),
+    to_stored=lambda started: {"started": started},
+    order=str,
+    timeout_s=None,
+)
 
 
 async def read_record(stores: Mapping[str, ObjectStore], keyring: Keyring) -> ScrubRecord:
     """Return the newest readable scrub record of all stores, or a new one if there is none."""
-    copies = await read_beacon(stores, KEY, lambda body: decode(body, keyring), within=None, wait_for_all=True)
-    return copies.newest(lambda record: (record.started, record.beat)) or ScrubRecord()
+    return (await BEACON.read(stores, keyring, wait_for_all=True)).newest or ScrubRecord()
 
 
 async def write_record(stores: Mapping[str, ObjectStore], record: ScrubRecord, keyring: Keyring, clock: Clock) -> None:
@@ -132,11 +122,9 @@ async def write_record(stores: Mapping[str, ObjectStore], record: ScrubRecord, k
     record.beat += 1
     record.at = clock.now().isoformat(timespec="seconds")
     available = {name: store for name, store in stores.items() if name not in record.away}
-    body = encode(record, keyring, nonce_from(clock.new_id()))
-    await write_beacon(available, KEY, body, within=None, wait_for_all=True)
+    await BEACON.write(available, record, keyring, clock, wait_for_all=True)
     if record.is_complete:
-        body = _FORMAT.seal({"started": record.started}, COMPLETE_KEY, keyring, nonce_from(clock.new_id()))
-        await write_beacon(available, COMPLETE_KEY, body, within=None, wait_for_all=True)
+        await COMPLETE_BEACON.write(available, record.started, keyring, clock, wait_for_all=True)
 
 
 def cursor_prefix(prefix: str) -> str:

@@ -19,6 +19,7 @@ from uuid import UUID
 from psycopg.errors import QueryCanceled
 from psycopg.types.json import Jsonb
 
+from threefold.kernel.parsing.json_records import from_json
 from threefold.ui.printing.document import Block, DocumentSection, DocumentTable, FactList, Paragraph, Subheading
 from threefold_crm.clocks import sla
 from threefold_crm.model.crm_errors import Conflict
@@ -79,7 +80,7 @@ async def for_incident(connection: Connection, incident_id: UUID, now: datetime 
     fixed: list[Row] = []
     if found.times.final:
         fixed = await (await connection.execute(_FIXED, {"incident": incident_id, "limit": _MAX_LISTED})).fetchall()
-    estimate = DamageEstimate.from_record(fixed[0]["estimate"]) if fixed else await _compute(connection, found)
+    estimate = from_json(DamageEstimate, fixed[0]["estimate"]) if fixed else await _compute(connection, found)
     return EstimatedDamage(found, await _with_merges(connection, estimate), tuple(fixed))
 
 

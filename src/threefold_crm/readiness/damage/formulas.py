@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from threefold.kernel.output.words import plural
 from threefold_crm.model.written_numbers import money
@@ -140,19 +140,6 @@ class DamageEstimate:
             if line.item in items and line.cents is not None:
                 found[line.currency] = found.get(line.currency, 0) + line.cents
         return dict(sorted(found.items()))
-
-    @classmethod
-    def from_record(cls, record: Mapping[str, Any]) -> DamageEstimate:
-        """The inverse of `dataclasses.asdict`."""
-        return cls(
-            record["outage_seconds"],
-            record["response_seconds"],
-            tuple(DamageLine(**each) for each in record["lines"]),
-            tuple(Share(**each) for each in record["customers"]),
-            tuple(Share(**each) for each in record["products"]),
-            tuple(Assumed(**each) for each in record["assumptions"]),
-            record.get("undated_deals", 0),  # earlier versions left none out
-        )
 
 
 _Values = Mapping[str, AssumedValue]

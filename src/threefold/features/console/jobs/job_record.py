@@ -18,6 +18,7 @@ from typing import Any, Final, Literal
 
 from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.parsing.json_records import from_json
 
 ID: Final = re.compile(r"[0-9a-f]{12}")
 OUTPUT: Final = "output.jsonl"
@@ -92,7 +93,7 @@ class ConsoleJob:
 
     def end(self) -> End | None:
         found = _read(self.folder / _END)
-        return End(**found) if found else None
+        return from_json(End, found) if found else None
 
     def save_end(self, end: End) -> None:
         secret_file.replace(self.folder / _END, json.dumps(asdict(end)))
@@ -120,7 +121,7 @@ class ConsoleJob:
 def load_job(folder: Path) -> ConsoleJob | None:
     """Read the job that ``folder`` records, or return None if the job was never saved."""
     found = _read(folder / _JOB)
-    return ConsoleJob(**found | {"folder": folder}) if found else None
+    return from_json(ConsoleJob, found, folder=folder) if found else None
 
 
 def command_line(arguments: list[str], *options: str) -> list[str]:

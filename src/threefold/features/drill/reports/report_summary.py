@@ -8,11 +8,12 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final
 
 from threefold.kernel.errors import Damaged
+from threefold.kernel.parsing.json_records import dump_record, from_json
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, rates_from
 
 _NAME: Final = re.compile(r"([0-9]{4,9})-([0-9]{8}T[0-9]{6}Z[A-Za-z0-9_-]*)")
@@ -81,17 +82,15 @@ class ReportSummary:
         )
 
     def encode(self) -> bytes:
-        return json.dumps(asdict(self)).encode()
+        return dump_record(self)
 
     @classmethod
     def decode(cls, body: bytes) -> ReportSummary:
         """Ignores the fields of later versions. Raises Damaged."""
         try:
             record = json.loads(body)
-            record["previous"] = tuple(ChainLink(each["name"], each["sha256"]) for each in record["previous"])
-            record["rates"] = rates_from(record.get("rates"))
-            return cls(**{each.name: record[each.name] for each in fields(cls)})
-        except (ValueError, KeyError, TypeError):
+            return from_json(cls, record, rates=rates_from(record.get("rates")))
+        except (ValueError, AttributeError):
             raise Damaged("the summary of a drill report is invalid") from None
 
 

@@ -27,7 +27,7 @@ from threefold.features.failover.detection.diagnosis_rules import FailoverTimeou
 from threefold.features.failover.detection.monitoring_session import ServerState
 from threefold.features.failover.detection.postgres_monitor import WRITE_INTERVAL_S, PostgresMonitor, SiteMonitor
 from threefold.features.failover.detection.site_detector import AwakeClock, SiteDetector
-from threefold.features.failover.detection.store_monitor import StoreMonitor
+from threefold.features.failover.detection.store_monitor import StoreMonitor, report_beacon
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
@@ -296,7 +296,7 @@ class Monitor:
 
     async def _publish(self, name: str, store: ObjectStore) -> None:
         """Write the report to one store in a loop. A store that hangs gets the newest report when it answers again."""
-        key = monitor_report.key_of(self.vantage.name)
+        beacon = report_beacon(monitor_report.key_of(self.vantage.name))
         while True:
             began = self.clock.monotonic()
             if name == self.spared and self._writes.may_skip(name, began):
@@ -304,7 +304,7 @@ class Monitor:
                 continue
             nonce = nonce_from(self.clock.new_id())
             report = self.report()
-            refusal = await store.write(key, monitor_report.encode(report, self._keyring, nonce))
+            refusal = await store.write(beacon.key, beacon.encode(report, self._keyring, nonce))
             self._writes.record({name: store}, {name: refusal}, self.clock.monotonic())
             await self.clock.sleep(max(0.1, self._period - (self.clock.monotonic() - began)))
             if report.calm and refusal is None:

@@ -13,12 +13,14 @@ import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
+from operator import attrgetter
 from typing import Final
 
 from threefold.features.failover.detection.last_reply import LastReply
 from threefold.features.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.majority import QUORUM
 from threefold.protect.reports import leader_beacon
 from threefold.protect.reports.leader_beacon import LeaderStatus
@@ -27,7 +29,7 @@ from threefold.protect.reports.wake_up import request_wake_up
 from threefold.protect.sites import monitor_report
 from threefold.protect.sites.monitor_report import LeaderObservation, MonitorReport, ProbeResult, ReportFreshness
 from threefold.storage.stores.beacons import PREFIX as BEACONS
-from threefold.storage.stores.beacons import beacon_keys, decode_copies, list_beacons, read_beacon
+from threefold.storage.stores.beacons import Beacon, beacon_keys, decode_copies, list_beacons
 from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page
 
@@ -49,9 +51,8 @@ async def read_reports(stores: Mapping[str, ObjectStore], keyring: Keyring) -> d
     after a restart of the monitor, the highest beat may belong to the earlier run.
     """
     keys = await list_beacons(stores, monitor_report.PREFIX)
-    copies = await asyncio.gather(*(read_beacon(stores, key, _decoder(key, keyring)) for key in keys))
-    newest = [each.newest(lambda report: report.beat) for each in copies]
-    return {report.vantage: report for report in newest if report is not None}
+    copies = await asyncio.gather(*(report_beacon(key).read(stores, keyring) for key in keys))
+    return {report.vantage: report for each in copies if (report := each.newest)}
 
 
 class StoreMonitor:
@@ -216,7 +217,7 @@ class StoreMonitor:
         bodies = await asyncio.gather(*(store.read(key) for key in keys))
         for key, report_body in zip(keys, bodies, strict=True):
             self._unchanged[key] += 1
-            copies = decode_copies({name: report_body}, _decoder(key, self._keyring))
+            copies = report_beacon(key).copies_in({name: report_body}, self._keyring)
             if copies.absent:
                 self._newest.absent(name, key.removeprefix(monitor_report.PREFIX))
             report = copies.by_store.get(name)
@@ -239,6 +240,9 @@ class StoreMonitor:
         return copies.by_store
 
 
-def _decoder(key: str, keyring: Keyring) -> Callable[[bytes], MonitorReport]:
-    """Return a function that decrypts the monitor's report which is stored under ``key``."""
-    return lambda body: monitor_report.decode(body, key, keyring)
+def report_beacon(key: str) -> Beacon[MonitorReport]:
+    """Return the beacon of the monitor whose report is stored under ``key``."""
+    marked = DocumentFormat("beacon", marked=True)
+    return Beacon(
+        key, marked, monitor_report.report_from, to_stored=monitor_report.stored_report, order=attrgetter("beat")
+    )

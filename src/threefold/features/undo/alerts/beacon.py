@@ -7,23 +7,21 @@ an older copy repeats alerts but loses none.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
+from operator import attrgetter
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.protect.reports.leader_beacon import check_key_file
-from threefold.storage.stores.beacons import decode_copies, write_beacon
-from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.store import ObjectStore, Unknown
+from threefold.storage.stores.beacons import Beacon
+from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/alerts"
 BEACON_INTERVAL_S: Final = 30.0
-_FORMAT: Final = DocumentFormat("alerts", compressed=True)
-_TIMEOUT_S: Final = 5.0
 
 
 @dataclass(slots=True)
@@ -57,7 +55,7 @@ class WatchState:
     part: int = 0
     timeline: int = 0
     position: int = 0
-    alerts: list[Alert] = field(default_factory=list)  # oldest first
+    alerts: Mandatory[list[Alert]] = field(default_factory=list)  # oldest first
     beat: int = 0
     at: str = ""
     checked_at: str = ""  # when the watcher last reached the end of the log
@@ -70,28 +68,24 @@ class WatchState:
     idle_s: float = 0.0  # the leader is idle, and the next beacon comes this much later
 
 
+_BEACON: Final[Beacon[WatchState]] = Beacon(
+    KEY, DocumentFormat("alerts", compressed=True), reader_of(WatchState), order=attrgetter("beat"), timeout_s=5.0
+)
+
+
 async def read_state(stores: Mapping[str, ObjectStore], keyring: Keyring) -> WatchState | None:
     """Read the watcher's newest beacon from the stores, or return None if no watcher has run.
 
     Raises Unavailable without two stores, and BadInput for an outdated key file.
     """
-    answers = await answers_before_deadline(stores, lambda store: store.read(KEY), _TIMEOUT_S)
-    if sum(not isinstance(answer, Unknown) for answer in answers.values()) < QUORUM:
+    copies = await _BEACON.read(stores, keyring)
+    if not copies.is_known:
         raise Unavailable("too few stores answer", hint="run `threefold store status`")
-    copies = decode_copies(answers, lambda body: _FORMAT.open(body, KEY, keyring, _state_from))
     check_key_file(copies.unknown_keys, keyring, len(stores))
-    return copies.newest(lambda state: state.beat)
+    return copies.newest
 
 
 async def write_state(stores: Mapping[str, ObjectStore], state: WatchState, keyring: Keyring, clock: Clock) -> bool:
     """Give ``state`` its next beat, write it as the watcher's beacon, and return whether two stores accepted it."""
     state.beat, state.at = state.beat + 1, clock.now().isoformat()
-    body = _FORMAT.seal(asdict(state), KEY, keyring, nonce_from(clock.new_id()))
-    answers = await write_beacon(stores, KEY, body, _TIMEOUT_S)
-    return sum(answer is None for answer in answers.values()) >= QUORUM
-
-
-def _state_from(record: dict[str, Any]) -> WatchState:
-    """Build the watcher's state from the beacon's JSON record, ignoring fields that this version does not know."""
-    record["alerts"] = [Alert(**known_fields(Alert, each)) for each in record["alerts"]]
-    return WatchState(**known_fields(WatchState, record))
+    return await _BEACON.publish(stores, state, keyring, clock)

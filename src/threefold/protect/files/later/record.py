@@ -18,14 +18,14 @@ import json
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from enum import Enum
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.crypto.sealed_document import known_fields
 from threefold.kernel.disk.file_lock import try_lock, wait_for_lock
 from threefold.kernel.errors import Refused
+from threefold.kernel.parsing.json_records import load_record, to_json
 from threefold.protect.files.restoring import target_disk
 from threefold.protect.files.sources.file_source import LATER_RECORD, LATER_STAGING
 from threefold.protect.reports.files_beacon import RestoreLeft
@@ -164,7 +164,7 @@ class RecordWriter:
         """Replace the record's state durably, after all marks so far are on the disk."""
         os.fsync(self._marks)
         with os.fdopen(self._create(_STATE + b".new", os.O_WRONLY | os.O_TRUNC), "w") as draft:
-            json.dump(asdict(state), draft)
+            json.dump(to_json(state), draft)
             draft.flush()
             os.fsync(draft.fileno())
         os.rename(_STATE + b".new", _STATE, src_dir_fd=self._folder, dst_dir_fd=self._folder)
@@ -250,10 +250,10 @@ def _read_state(folder: int) -> State | None:
     """Read the state from the record's open folder. Returns None without the file, and an empty state if invalid."""
     try:
         with target_disk.opened_file(folder, _STATE, os.O_RDONLY) as (descriptor, _):
-            state = State(**known_fields(State, json.loads(os.read(descriptor, _READ_BYTES))))
+            state = load_record(State, os.read(descriptor, _READ_BYTES))
     except FileNotFoundError:
         return None
-    except (ValueError, TypeError, AttributeError):
+    except ValueError:
         return State()
     numbers = state.run, state.staging, state.files or 0, state.bytes or 0
     return state if all(isinstance(each, int) for each in numbers) and isinstance(state.command, str) else State()

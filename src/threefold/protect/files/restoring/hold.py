@@ -24,6 +24,7 @@ from typing import Final
 
 from threefold.kernel.disk.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import Refused
+from threefold.kernel.parsing.json_records import from_json, refuse_later_fields
 from threefold.protect.files.sources.mounts import mounted_within
 
 _SAMPLE: Final = 20
@@ -127,7 +128,9 @@ def write_hold(file: Path, hold: RestoreHold) -> None:
 def read_hold(file: Path) -> RestoreHold | None:
     """Read the hold from its file, or return None if there is none. Raises Refused if the file is unreadable."""
     try:
-        return RestoreHold(**json.loads(file.read_bytes()))
+        record = json.loads(file.read_bytes())
+        refuse_later_fields(RestoreHold, record)
+        return from_json(RestoreHold, record)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError):
