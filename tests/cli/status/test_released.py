@@ -33,7 +33,7 @@ def settings(tmp_path):
 
 def shown(settings, commits=RELEASED, seen=STOPPED, silent=(), faults=()):
     status = status_of(silent=silent, leader=None)
-    health = judge(Core(commits, seen, status.stores), Surroundings(Setup(30), faults))
+    health = judge(Core(commits, seen, status.stores), Surroundings(Setup(limit_s=30), faults=faults))
     status = replace(status, assessment=health.whole, acceptable=health.acceptable)
     return summary.protection_lines(with_release_as_cause(status, settings, stores_stopped=bool(silent)))
 

@@ -38,7 +38,9 @@ def points_with(snapshots):
 def stopped(limit_s):
     status = status_of(seen=STOPPED, commits=Commits((SERVER_ABSENT,), guard=GUARD_SESSION))
     core = Core(status.commits, STOPPED, status.stores)
-    return replace(status, assessment=judge(core, Surroundings(Setup(limit_s, "threefold up dr"))).whole)
+    return replace(
+        status, assessment=judge(core, Surroundings(Setup(limit_s=limit_s, protect="threefold up dr"))).whole
+    )
 
 
 @pytest.fixture

@@ -44,7 +44,11 @@ class Up:
     def after(self, status, times=3):
         problems = {each.name: "" if each.answers else f"{each.name} cannot be reached" for each in status.stores}
         for _ in range(times):
-            self.state.observe(SystemCondition(Health(*[status.assessment] * 3), problems))
+            self.state.observe(
+                SystemCondition(
+                    Health(whole=status.assessment, database=status.assessment, commits=status.assessment), problems
+                )
+            )
         return self.said()
 
 

@@ -12,13 +12,13 @@ from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.protect.primary.commit_wait import GOES_ON
 
-ENDED = LeaderSeen("streaming", "", 1.0, "(process 7) has ended")
+ENDED = LeaderSeen("streaming", "", 1.0, ended="(process 7) has ended")
 NO_ANSWER = Commits(None, "connection refused")
 
 
 def judged(*, snapshots: int = 1, **observed: Any) -> ProtectionStatus:
     status = status_of(**observed)
-    health = judge(Core(status.commits, status.leader_seen, status.stores, snapshots), Surroundings())
+    health = judge(Core(status.commits, status.leader_seen, status.stores, snapshots=snapshots), Surroundings())
     return replace(status, assessment=health.whole, database=health.database)
 
 

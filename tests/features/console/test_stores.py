@@ -38,7 +38,7 @@ def _html(template: str, **context: Any) -> str:
 
 
 def test_a_store_takes_writes_only_while_it_answers_and_the_leader_runs(settings: Settings) -> None:
-    ended = LeaderSeen("streaming", "", 1.0, "(process 7) has ended")
+    ended = LeaderSeen("streaming", "", 1.0, ended="(process 7) has ended")
     states = [
         [row.state.lead for row in rows_of(settings, status)]
         for status in (None, status_of(silent=("S3",)), status_of(seen=ended), status_of(seen=ended, stores=()))

@@ -77,7 +77,7 @@ def test_an_unknown_loss_is_a_deviation_and_a_loss_beyond_the_objective_fails(rp
         {"at": (NOW - timedelta(hours=1)).isoformat()},
         {"durability": "async"},
         {"commits": None},
-        {"commits": CommitReport((commit_finding(Effect.UNCONFIRMED, "commits do not wait"),), 0.0)},
+        {"commits": CommitReport((commit_finding(Effect.UNCONFIRMED, "commits do not wait"),), answered_s=0.0)},
     ],
 )
 def test_the_log_has_every_confirmed_commit_only_while_commits_wait_for_the_stores(change):

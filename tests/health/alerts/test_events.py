@@ -161,7 +161,17 @@ async def test_a_running_process_marks_its_own_late_all_clear(office) -> None:
 
 def test_a_late_all_clear_still_names_the_commits_that_may_be_lost() -> None:
     caveat = "Another primary may lack the commits of the unprotected period."
-    entry = FaultEntry("1", f"{EVENT}{OUTAGE}", False, 9, 1, "it is over", "", "protect on here", ())
+    entry = FaultEntry(
+        id="1",
+        fault=f"{EVENT}{OUTAGE}",
+        began=False,
+        at=9,
+        since=1,
+        text="it is over",
+        hint="",
+        sender="protect on here",
+        pending=(),
+    )
     entry = replace(entry, telling=Telling("over", "protection", caveat))
     assert caveat in fault_message("crm", entry, is_late=True).text
 

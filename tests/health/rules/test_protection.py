@@ -42,7 +42,7 @@ def test_a_problem_of_the_primary_determines_the_state(effect: Effect, protectio
 
 
 def test_an_unreachable_primary_makes_the_state_unknown() -> None:
-    found = assess(Commits(None, "connection refused", 40.0), LEADER, HEALTHY)
+    found = assess(Commits(None, "connection refused", since_s=40.0), LEADER, HEALTHY)
     assert (found.protection, found.protected, found.reasons[0].since_s) == (Protection.UNKNOWN, False, 40.0)
     assert "connection refused" in found.reasons[0].text
 
@@ -53,7 +53,7 @@ def test_an_unreachable_primary_makes_the_state_unknown() -> None:
         (None, Protection.UNPROTECTED),
         (LeaderSeen("streaming", "", 11.0), Protection.UNPROTECTED),
         (LeaderSeen("streaming", "", None), Protection.UNKNOWN),
-        (LeaderSeen("streaming", "", 1.0, "(process 7) has ended"), Protection.UNPROTECTED),
+        (LeaderSeen("streaming", "", 1.0, ended="(process 7) has ended"), Protection.UNPROTECTED),
         (LeaderSeen("stopped", "", 1.0), Protection.UNPROTECTED),
         (LeaderSeen("waiting-for-stores", "", 1.0), Protection.UNPROTECTED),
         (LeaderSeen("waiting-for-primary", "", 1.0), Protection.UNPROTECTED),

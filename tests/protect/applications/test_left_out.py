@@ -35,7 +35,7 @@ TOOL = Application(presets()["django"], "tool")
 def _status(coverage: Coverage) -> ProtectionStatus:
     stores = tuple(StoreSeen(name, "voting", True, 0.1) for name in ("S1", "S2", "S3"))
     left_out = coverage.forgotten_sets(["uploads"])
-    health = judge(Core(Commits(()), WITHOUT_FILES.leader_seen, stores, 1), Surroundings(left_out=left_out))
+    health = judge(Core(Commits(()), WITHOUT_FILES.leader_seen, stores, snapshots=1), Surroundings(left_out=left_out))
     return replace(WITHOUT_FILES, assessment=health.whole, database=health.database, left_out=left_out)
 
 

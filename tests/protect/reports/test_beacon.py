@@ -43,7 +43,13 @@ def test_a_beacon_without_new_data_has_the_fields_of_the_first_version() -> None
 
 
 def test_newer_fields_are_encoded_and_decoded() -> None:
-    report = CommitReport((commit_finding(Effect.UNCONFIRMED, "why", "do this"),), 0.5, 12.0, -3.0, "")
+    report = CommitReport(
+        (commit_finding(Effect.UNCONFIRMED, "why", "do this"),),
+        answered_s=0.5,
+        since_s=12.0,
+        clock_ahead_s=-3.0,
+        error="",
+    )
     status = LeaderStatus(
         1, "w", "h", "m", 7, 1, "2026-12-21T12:00:00.000+00:00", "streaming", "", 7, 1, Lsn(1), Lsn(2), "sync", 0.0,
         stores=(StoreLine("S1", "voting", 0, 0, 0.0, 0.0, ""),), puts_per_store={"S1": 4}, commits=report,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -34,26 +35,39 @@ async def check(given: CheckOptions) -> None:
         with output.progress() as progress:
             progress.step("check", "checking the primary and the three stores", unit="objects")
             checked = await run_all(parts, FEATURES)
+
     findings = [_as_shown(each) for each in checked]
     passed = sum(each.severity is Severity.OK for each in findings)
     if not output.shows_details:
         findings = view.essential(findings, has_second_site="recovery" in settings.model_fields_set)
-    failed = [finding for finding in findings if finding.severity is Severity.CRITICAL]
-    scope = _WITH_FILES if settings.files else NO_FILES
-    facts = {"findings": [_as_json(each) for each in checked], "ready": not failed, "note": scope}
+    failed = [each for each in findings if each.severity is Severity.CRITICAL]
+
     setup = setup_of(settings)
-    lines = [*view.finding_lines([_as_typed(each, setup) for each in findings]), *view.acceptance_lines(findings)]
-    obstructed = [each.subject for each in findings if each.kind == store_files.KIND and each.is_fault]
-    state = f"[yellow]Ready, but repair {escape(together(obstructed))}.[/]" if obstructed else "[green]Ready.[/]"
-    gap = "\n" if obstructed else " "
-    ready = f"{state} {plural(passed, 'check')} passed.{gap}To see whether the protection runs: threefold status"
-    output.report(facts, *lines, escape(scope), *([] if failed else [ready]))
+    scope = _WITH_FILES if settings.files else NO_FILES
+    lines = [
+        *view.finding_lines([_as_typed(each, setup) for each in findings]),
+        *view.acceptance_lines(findings),
+        escape(scope),
+    ]
+    if not failed:
+        lines.append(_ready_line(findings, passed))
+    output.report({"findings": [_as_json(each) for each in checked], "ready": not failed, "note": scope}, *lines)
+
     if failed:
-        names = ", ".join(finding.subject for finding in failed)
+        names = ", ".join(each.subject for each in failed)
         raise Refused(
             f"{verdict(checked)}; failed checks: {names}",
             hint="follow the instruction below each ✗, then run `threefold check` again",
         )
+
+
+def _ready_line(findings: Sequence[Finding], passed: int) -> str:
+    """Say that no check has failed. A store with unusable files works, but has to be repaired."""
+    count = f"{plural(passed, 'check')} passed."
+    next_step = "To see whether the protection runs: threefold status"
+    if obstructed := [each.subject for each in findings if each.kind == store_files.KIND and each.is_fault]:
+        return f"[yellow]Ready, but repair {escape(together(obstructed))}.[/] {count}\n{next_step}"
+    return f"[green]Ready.[/] {count} {next_step}"
 
 
 def _as_typed(finding: Finding, setup: Setup) -> Finding:

@@ -21,22 +21,33 @@ from threefold.kernel.output.words import plural
 def systems_lines(rows: list[ProtectionStatus], *, verbose: bool = False) -> list[RenderableType]:
     summary = systems_summary(row.assessment.protection for row in rows)
     has_files = any(row.files for row in rows)
-    shown = table(
-        "system", "protection", "stores up", "active site", *(["files"] if has_files else []), spare=("active site",)
-    )
+    columns = ["system", "protection", "stores up", "active site"]
+    if has_files:
+        columns.append("files")
+    shown = table(*columns, spare=("active site",))
     for row in rows:
-        files = min((each.protection for each in row.files), key=GRAVEST.index, default=None)
-        stores = f"{sum(each.answers for each in row.stores)} of {len(row.stores)}" if row.stores else "unknown"
-        shown.add_row(
-            escape(row.system),
-            "[bold red]nobody can save[/]" if row.assessment.nobody_can_save else coloured(row.assessment.protection),
-            stores,
-            escape(row.sites.active.site if row.sites.active else "unknown"),
-            *([coloured(files) if files else "not set" if row.stores else "unknown"] if has_files else []),
-        )
+        shown.add_row(*_cells(row)[: len(columns)])
+
     without = sum(bool(row.stores) and not row.files for row in rows)
     note = [f"Files outside the database are not protected in {plural(without, 'system')}."] if without else []
     return [shown, *_reasons(rows, verbose=verbose), *note, summary]
+
+
+def _cells(row: ProtectionStatus) -> list[str]:
+    """Return a system's cells, for all columns."""
+    protection = coloured(row.assessment.protection)
+    if row.assessment.nobody_can_save:
+        protection = "[bold red]nobody can save[/]"
+
+    stores = files = "unknown"
+    if row.stores:  # otherwise nothing was measured
+        stores = f"{sum(each.answers for each in row.stores)} of {len(row.stores)}"
+        files = "not set"
+    if row.files:
+        files = coloured(min((each.protection for each in row.files), key=GRAVEST.index))
+
+    site = row.sites.active.site if row.sites.active else "unknown"
+    return [escape(row.system), protection, stores, escape(site), files]
 
 
 def _reasons(rows: list[ProtectionStatus], *, verbose: bool) -> list[str]:

@@ -30,7 +30,8 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
     assessment = status.assessment
     code, word = _CODES[Protection.UNPROTECTED if status.has_open_loss else assessment.protection]
     text = "; ".join(_reason_text(reason, status) for reason in assessment.reasons) or protected_text(status)
-    text = "nobody can save: " * assessment.nobody_can_save + text
+    if assessment.nobody_can_save:
+        text = f"nobody can save: {text}"
     text += "".join(f"; {each}" for each in assessment.way_out.splitlines())
     text += "".join(f"; {remedy(each, ' ; ')}" for each in status.losses or () if each.state is LossState.OPEN)
     return f"THREEFOLD {word} - {_one_line(f'{status.system}: {text}')} | {_performance_data(status)}", code
@@ -61,9 +62,10 @@ def failed(message: str) -> tuple[str, int]:
 
 def _performance_data(status: ProtectionStatus) -> str:
     """Performance data: 'label'=value[unit];warning;critical;minimum;maximum."""
-    assessment, leader, stores = status.assessment, status.leader, status.stores
+    leader = status.leader
+    stores = status.stores
     writing = sum(each.counts for each in stores)
-    values = [f"protected={int(assessment.protected)};;;0;1", f"stores={writing};3:;2:;0;{len(stores)}"]
+    values = [f"protected={int(status.assessment.protected)};;;0;1", f"stores={writing};3:;2:;0;{len(stores)}"]
     if leader is not None:
         values.append(f"behind={max(leader.received - leader.settled, 0)}B;;;0")
     values += [

@@ -48,7 +48,8 @@ def status(given: StatusOptions) -> None:
 
 
 async def _status(given: StatusOptions) -> None:
-    settings, output = given.settings, given.output
+    settings = given.settings
+    output = given.output
     notes = summary.site_notes(site_finding(settings))
     note = output.note if output.shows_details else notes.append
     remedies = [] if output.shows_details else credential_remedies(settings)

@@ -211,7 +211,8 @@ def _time_lines(outlook: RecoveryOutlook | None) -> list[str]:
 def _snapshot_lines(whole: SystemStatus, *, with_routine: bool) -> list[StatusLine]:
     """Name the last snapshot, or what is wrong with the snapshots."""
     points = whole.points
-    line, pins = status_words.snapshot_line(points), status_words.pin_lines(points)
+    line = status_words.snapshot_line(points)
+    pins = status_words.pin_lines(points)
     if isinstance(points, ThreefoldError):
         return [line]
     if not points.catalogue.summaries:

@@ -35,7 +35,8 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
 
     ``stopped_folder`` is the folder whose `threefold up` is stopped.
     """
-    leader, seen = status.leader, status.leader_seen
+    leader = status.leader
+    seen = status.leader_seen
     lines: list[RenderableType] = [headline(status), *_reasons(status.assessment, status.at)]
     if status.standing.reasons:  # the leader and the files in the stores are those of another server
         return lines

@@ -7,7 +7,7 @@ told, so any process can continue. All that interrupts the protection at one tim
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Final
 
 from threefold.health.alerts import event_words
@@ -40,6 +40,7 @@ class View:
     """
 
     findings: Sequence[Finding]
+    _: KW_ONLY
     watches: bool = True
     of_production: bool = True
     leads: bool = False
@@ -96,12 +97,17 @@ class _Decision:
         self._reminder_s = reminder_s
         self._now = now
         self._waits = waits
+
+        # What the log says.
         self._entries = log.newest()
         opened = [each for each in self._entries.values() if each.began]
         self._told = {each.fault.removeprefix(EVENT): each for each in opened if each.is_event}
+
+        # The faults that are there now, and those that have lasted long enough to be logged.
         self._present = {each.id: each for each in view.findings if each.is_fault}
         lasting = (self._present.get(each.fault, each.finding) for each in opened if not each.is_event)
         self._lasting = {each.id: each for each in lasting}
+
         # A logged fault keeps its first text, so a process that sees the present takes only what it cannot see.
         logged = [each for each in self._lasting.values() if each.id == UNLIMITED or not view.watches]
         self._events = events_of(_without_echo([*view.findings, *logged]))
@@ -130,11 +136,14 @@ class _Decision:
         if not _causes(said) and self._now - told.at < _OUTLASTS_S:
             said |= _causes(account.points)  # the first sender has seen only a symptom of this cause
         members = dict(told.telling.faults) | self._members()
+
+        # A process that has lost sight of the leader learns nothing new, and cannot say that a cause has ended.
         is_blind = all(
             each.cause.kind == "leader" and each.cause.severity is Severity.UNKNOWN for each in self._outages
         )
         news = frozenset() if is_blind and "database" in said else account.points - said
         has_lost_cause = self._view.leads and not is_blind and bool(_causes(said) - account.points)
+
         if has_lost_cause:
             if self._waits.has_lasted("outlasts", _OUTLASTS_S):
                 yield self._outage_step("continues", account, self._members())
@@ -210,12 +219,15 @@ class _Decision:
             members = dict(told.telling.faults)
             if subject in subjects or not self._view.watches or not members.keys().isdisjoint(self._lasting):
                 continue
+
             ending = self._entries.get(told.telling.lead)
             if ending is None or Trait.UNWORDED in ending.finding.traits:
                 account = Account(f"no longer the case: {told.text}")
             else:
                 account = Account(ending.finding.plain.text, hint=ending.finding.remedy)
             step = self._step(subject, told.finding, "over", account, members)
+
+            # The event has ended with the last of its faults.
             own = (
                 each for each in self._entries.values() if each.fault in members or subject_of(each.finding) == subject
             )

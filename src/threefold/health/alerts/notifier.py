@@ -204,24 +204,27 @@ class Notifier:
             self.grouping.local.keep(self.log)
 
     def _has_work(self) -> bool:
-        unfinished = self._unsaved or bool(self._pending_channels())
-        return bool(self._steps(self._view) or self._news()) or (
-            unfinished and self._clock.monotonic() >= self._retry_due
-        )
+        if self._steps(self._view) or self._news():
+            return True
+        is_unfinished = self._unsaved or bool(self._pending_channels())
+        return is_unfinished and self._clock.monotonic() >= self._retry_due
 
     def _pending_channels(self) -> set[str]:
         return {name for entry in self.log.entries for name in entry.pending if name in self.channels}
 
     def _news(self) -> list[Finding]:
         """The findings that contradict the log. "Unknown" does so only once: another process may know better."""
-        open_faults, now = self.log.open_faults(), self._clock.monotonic()
-        return [
-            finding
-            for finding, start in self._findings.items()
-            if finding.is_fault != (finding.id in open_faults)
-            and (finding.severity is not Severity.UNKNOWN or self._announced.get(finding.id) != start)
-            and (start > (read_at := self._foreign_at.get(finding.id, -inf)) or now - read_at >= _OBSERVATION_LAG_S)
-        ]
+        open_faults = self.log.open_faults()
+        now = self._clock.monotonic()
+        news = []
+        for finding, start in self._findings.items():
+            contradicts = finding.is_fault != (finding.id in open_faults)
+            is_repeated = finding.severity is Severity.UNKNOWN and self._announced.get(finding.id) == start
+            read_at = self._foreign_at.get(finding.id, -inf)
+            may_be_outdated = start <= read_at and now - read_at < _OBSERVATION_LAG_S
+            if contradicts and not is_repeated and not may_be_outdated:
+                news.append(finding)
+        return news
 
     def _mark_announced(self) -> None:
         open_faults = self.log.open_faults()
@@ -241,7 +244,8 @@ class Notifier:
 
     def _merge(self, entries: Iterable[FaultEntry]) -> None:
         """Take in the entries of other processes."""
-        known, now = {entry.id for entry in self.log.entries}, self._clock.monotonic()
+        known = {entry.id for entry in self.log.entries}
+        now = self._clock.monotonic()
         self.log.merge(entries)
         self._foreign_at |= {fault: now for fault, entry in self.log.newest().items() if entry.id not in known}
         self._mark_announced()

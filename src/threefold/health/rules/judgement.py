@@ -10,7 +10,7 @@ them.
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final, Protocol
 
 from threefold.health.rules.failed_starts import with_guards_failure, with_servers_failure
@@ -62,7 +62,7 @@ class Copy(Protocol):
         """Extend the assessment of the local copy by how well that copy follows its managed source."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Setup:
     """The user's choices that the advice depends on: the limit of the wait, and the commands to name in hints.
 
@@ -107,6 +107,7 @@ class Core:
     commits: Commits
     leader: LeaderSeen | None = None
     stores: tuple[StoreSeen, ...] = ()
+    _: KW_ONLY
     snapshots: int | None = None
     snapshot_pending: bool = False
     upgrade: str = ""
@@ -125,6 +126,7 @@ class Surroundings:
     """
 
     setup: Setup = Setup()
+    _: KW_ONLY
     faults: Sequence[Finding] = ()
     files: Sequence[SetCondition] = ()
     losses: Sequence[Loss] | None = ()

@@ -8,7 +8,7 @@ unknown, and is shown with the time of the last observation; it never counts as 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import KW_ONLY, dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -55,6 +55,7 @@ class Commits:
 
     problems: tuple[Finding, ...] | None
     error: str = ""
+    _: KW_ONLY
     since_s: float | None = None
     agents: tuple[AgentLink, ...] | None = None
     wanted_names: str = ""
@@ -84,6 +85,7 @@ class LeaderSeen:
     state: str
     reason: str
     age_s: float | None
+    _: KW_ONLY
     ended: str = ""
     unasked: bool = False
     line: LineReport | None = None
@@ -145,6 +147,7 @@ class Assessment:
     protection: Protection
     protected: bool
     reasons: tuple[Finding, ...]
+    _: KW_ONLY
     nobody_can_save: bool = False
     goes_on: bool = False
     way_out: str = ""

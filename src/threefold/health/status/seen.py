@@ -43,7 +43,15 @@ def leader_seen(
         age = (now - _written_at(leader)).total_seconds()
     known_age = None if age < -_MAX_CLOCK_DIFFERENCE_S else max(age, 0.0)
     unasked = bool(leader.idle_s) and not asked and age <= leader.idle_s + LEADER_SILENT_S
-    return LeaderSeen(leader.state, leader.reason, known_age, _process_end(leader), unasked, leader.line, leader.barred)
+    return LeaderSeen(
+        leader.state,
+        leader.reason,
+        known_age,
+        ended=_process_end(leader),
+        unasked=unasked,
+        line=leader.line,
+        barred=leader.barred,
+    )
 
 
 def commits_seen(
@@ -64,7 +72,12 @@ def commits_seen(
         current = problems(state, sync=sync, expected=leader.system_identifier if leader else 0)
         unchanged = last_report is not None and current == last_report.problems
         found = Commits(
-            current, "", since if unchanged else None, state.agent_links, state.wanted_names(), state.manager
+            current,
+            "",
+            since_s=since if unchanged else None,
+            agents=state.agent_links,
+            wanted_names=state.wanted_names(),
+            manager=state.manager,
         )
         return replace(
             found, guard=state.guard, waiting_s=state.waiting_s, are_senders_used_up=state.are_senders_used_up
@@ -77,12 +90,12 @@ def commits_seen(
         return Commits(
             last_report.problems,
             primary.message,
-            since,
-            last_report.agents,
+            since_s=since,
+            agents=last_report.agents,
             guard=last_report.guard,
             is_login_refused=is_login_refused,
         )
-    return Commits(None, primary.message, answered_s, is_login_refused=is_login_refused)
+    return Commits(None, primary.message, since_s=answered_s, is_login_refused=is_login_refused)
 
 
 def _with_lags(state: PrimaryState, leader: LeaderStatus | None, seen: LeaderSeen | None) -> PrimaryState:

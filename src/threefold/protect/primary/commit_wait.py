@@ -7,7 +7,7 @@ No query can see a `SET synchronous_commit` within another session; this is a do
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from enum import StrEnum
 from typing import Any, Final
 
@@ -89,6 +89,7 @@ class CommitReport:
     """
 
     problems: tuple[Finding, ...] = ()
+    _: KW_ONLY
     answered_s: float | None = None
     since_s: float | None = None  # how long ``problems`` have been the same
     clock_ahead_s: float = 0.0  # the primary's clock, compared with the leader's
@@ -118,6 +119,7 @@ class PrimaryState:
     in_recovery: bool
     standby_names: str
     synchronous_commit: str | None
+    _: KW_ONLY
     overrides: tuple[Override, ...] = ()
     senders: tuple[WalSender, ...] = ()
     sees_standbys: bool = True
