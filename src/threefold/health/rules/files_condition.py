@@ -27,6 +27,7 @@ from threefold.kernel.output.finding import (
 from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, FreeText, Remedy
 from threefold.kernel.output.words import plural, size
+from threefold.protect.applications.acceptance import quoted
 from threefold.protect.primary import manager_advice
 from threefold.protect.primary.agent_links import AgentLink, agent_command
 from threefold.protect.primary.commit_wait import Effect, effect_of
@@ -123,6 +124,27 @@ def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment
     reasons = gravest_first(found)
     protected = database.protected and all(each.lossless for each in sets)
     return Assessment(state_of(reasons) if reasons else database.protection, protected, reasons)
+
+
+def slow_file_note(condition: SetCondition) -> Finding | None:
+    """Name the files of a set that slow the commits, with the whole line of the settings that leaves them out."""
+    if not (condition.synchronous and condition.status and condition.status.busy_files):
+        return None
+    wanted, files = condition.wanted, condition.status.busy_files
+    patterns = dict.fromkeys([*wanted.exclude, *(pattern for each in files for pattern in each.exclude)])
+    # Only a side file of SQLite has several patterns. Its condition is the strictest.
+    strictest = max(files, key=lambda each: len(each.exclude))
+    names = ", ".join(f"{each.path} ({size(each.bytes)})" for each in files)
+    return Finding(
+        fault_id(wanted.name, "slow-file"),
+        Severity.NOTE,
+        cause=f"files {wanted.name}: {names} {'changes' if len(files) == 1 else 'change'} all the time",
+        consequence="after each change, all commits wait until the whole file is read and its changes are stored",
+        remedy=(
+            f"{strictest.condition}, set exclude = [{', '.join(map(quoted, patterns))}] for {wanted.name} in "
+            "[[files]], and restart its agent. What is excluded is no longer protected: a recovery lacks it"
+        ),
+    )
 
 
 def with_restore(condition: SetCondition, left: RestoreLeft | None) -> SetCondition:

@@ -16,7 +16,9 @@ from threefold.settings.sections.sections import Settings
 
 def wanted_sets(settings: Settings) -> tuple[WantedSet, ...]:
     return tuple(
-        WantedSet(each.name, each.path, each.standby, each.wait and each.standby in settings.files_standbys)
+        WantedSet(
+            each.name, each.path, each.standby, each.wait and each.standby in settings.files_standbys, each.exclude
+        )
         for each in settings.files
     )
 

@@ -14,7 +14,7 @@ from dataclasses import KW_ONLY, dataclass, replace
 from typing import Final, Protocol
 
 from threefold.health.rules.failed_starts import with_guards_failure, with_servers_failure
-from threefold.health.rules.files_condition import SetCondition, with_files
+from threefold.health.rules.files_condition import SetCondition, slow_file_note, with_files
 from threefold.health.rules.full_line import current_line, line_finding, without_busy_agents, without_planned_lag
 from threefold.health.rules.protection import (
     Assessment,
@@ -188,13 +188,14 @@ def judge(core: Core, around: Surroundings) -> Health:
             Finding("writable-servers", Severity.CRITICAL, error.message, error.hint, traits=(Trait.SEVERAL_PRIMARIES,))
         )
     losses = [_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses)
+    slow_files = filter(None, map(slow_file_note, around.files))
     return Health(
         whole=_concluded(_with(_followed_by(whole, critical), several + losses), core, around),
         database=_concluded(_with(_followed_by(database, critical), several + losses), core, around),
         commits=_concluded(_with(commits, several), core, around),
         accepted=accepted,
         acceptable=tuple(faults),
-        notes=tuple(each for each in (*of_line, *findings) if each.severity is Severity.NOTE),
+        notes=tuple(each for each in (*of_line, *findings, *slow_files) if each.severity is Severity.NOTE),
     )
 
 

@@ -101,7 +101,8 @@ def files_remarks(status: ProtectionStatus) -> list[str]:
         if each.restore and each.restore.running
     )
     notes = (f"{each.wanted.name}: {note}" for each in status.files if each.status for note in each.status.notes)
-    return [*restores, *accepted_lines(status), *status.files_notes, *notes, *(each.text for each in status.notes)]
+    advice = ("; ".join(filter(None, [each.text, each.remedy])) for each in status.notes)
+    return [*restores, *accepted_lines(status), *status.files_notes, *notes, *advice]
 
 
 def accepted_lines(status: ProtectionStatus) -> list[str]:

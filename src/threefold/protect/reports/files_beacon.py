@@ -6,7 +6,7 @@ pending. The beacon's age therefore says nothing. Whether the agent runs is seen
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
 from typing import Any, Final
@@ -70,6 +70,19 @@ class RestoreLeft:
 
 
 @dataclass(frozen=True, slots=True)
+class BusyFile:
+    """A file that changes all the time, and for which commits wait.
+
+    ``exclude`` has the patterns that leave it out, and ``condition`` says in a clause when that does no harm.
+    """
+
+    path: str  # escaped
+    bytes: int
+    exclude: Sequence[str]
+    condition: str
+
+
+@dataclass(frozen=True, slots=True)
 class SetStatus:
     """The state of one set of files, as its agent reports it. Times are ISO 8601 by the agent's clock, or "".
 
@@ -105,6 +118,7 @@ class SetStatus:
     missing_files: int = 0  # those that rows refer to and that the stores lack, also if that is accepted
     lookup_fails_since: str = ""
     restore: RestoreLeft | None = None  # the state of an unfinished restore
+    busy_files: tuple[BusyFile, ...] = ()  # the largest few
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +155,7 @@ class WantedSet:
     path: str
     standby: str
     waits: bool
+    exclude: tuple[str, ...] = ()
 
 
 def beacon_key(standby: str) -> str:
@@ -200,4 +215,6 @@ def _set(record: Mapping[str, Any]) -> SetStatus:
     problems = tuple(_problem_from(each, record["name"]) for each in record["problems"])
     texts = {name: tuple(record.get(name, ())) for name in ("pending_paths", "accepted", "notes")}
     restore = RestoreLeft(**known_fields(RestoreLeft, record["restore"])) if record.get("restore") else None
-    return SetStatus(**known_fields(SetStatus, record) | texts | {"problems": problems, "restore": restore})
+    busy = tuple(BusyFile(**known_fields(BusyFile, each)) for each in record.get("busy_files", ()))
+    records = {"problems": problems, "restore": restore, "busy_files": busy}
+    return SetStatus(**known_fields(SetStatus, record) | texts | records)

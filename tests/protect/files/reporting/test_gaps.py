@@ -262,8 +262,22 @@ async def test_commits_keep_waiting_for_other_files_that_change_often(stores, ro
             await running.commit()
         assert path.read_bytes() in (await stored_contents(stores)).values()
         assert not running.problems
-        notes = running.keeper.status().notes
-    assert [setting_in(each, "exclude") for each in notes] == [["/file"]] * (case == "a small log")
+        busy = running.keeper.status().busy_files
+    assert [each.exclude for each in busy] == [("/file",)] * (case == "a small log")
+
+
+async def test_a_large_database_is_named_sooner_than_a_small_one_and_new_uploads_never(stores, root, monkeypatch):
+    monkeypatch.setattr(set_observations, "_NAMED_READ_BYTES", 10 * len(LOG))
+    async with keeping(stores, root) as running:
+        for request in range(20):
+            write_files(root, {"large.db": os.urandom(8) + LOG, "small.db": os.urandom(8), f"upload-{request}": LOG})
+            await running.commit()
+            if request == 10:
+                assert not running.keeper.status().busy_files
+        (busy,) = running.keeper.status().busy_files
+        assert (busy.path, busy.bytes) == ("large.db", len(LOG) + 8)
+        running.primary.ahead_us += 601_000_000
+        await running.until(lambda: not running.keeper.status().busy_files, "the end of the quiet time")
 
 
 def test_the_notices_of_a_set_are_limited_and_lasting_ones_stay():

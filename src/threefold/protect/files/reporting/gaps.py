@@ -63,7 +63,7 @@ class ObservedSet:
     """The facts about a set from which its gaps are derived.
 
     ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
-    first write. ``deferred`` and ``awaited_busy`` are the busy files (set_observations.py).
+    first write. ``deferred`` has the busy files that commits do not wait for (set_observations.py).
     """
 
     volumes: tuple[Volume, ...] = ()
@@ -72,7 +72,6 @@ class ObservedSet:
     links: Mapping[bytes, bytes] = field(default_factory=dict)
     still_open: Mapping[bytes, int] = field(default_factory=dict)
     deferred: frozenset[bytes] = frozenset()
-    awaited_busy: frozenset[bytes] = frozenset()
     is_scanned: bool = False
     more_watches: str = ""  # how to get them, if commits do not wait for the folders that have none
 
@@ -96,7 +95,7 @@ class GapBook:
     """Keeps the gaps of a set during one run, for the agent's beacon and for the journal.
 
     ``accept`` is the setting that lists the accepted gaps. ``problems`` has the other gaps, which are reasons in the
-    state. ``accepted`` has a sentence for each kind of accepted gaps, and ``notes`` has advice.
+    state. ``accepted`` has a sentence for each kind of accepted gaps.
     """
 
     def __init__(
@@ -105,7 +104,6 @@ class GapBook:
         """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
         self.problems: tuple[Finding, ...] = ()
         self.accepted: tuple[str, ...] = ()
-        self.notes: tuple[str, ...] = ()
         self._name = name
         self._location = location
         self._accept = accept
@@ -145,7 +143,7 @@ class GapBook:
             accepted += [_summary(left)] if left else []
             if reasons and kind in _PROBLEMS:
                 problems.append(files_problem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
-        self.problems, self.accepted, self.notes = tuple(problems), tuple(accepted), _advice(observed.awaited_busy)
+        self.problems, self.accepted = tuple(problems), tuple(accepted)
         self._keep_lasting(noticed, began_us, now_us)
 
     def added_to(self, entry: JournalEntry) -> JournalEntry:
@@ -274,7 +272,7 @@ class GapBook:
         """Describe the gap of a file that has been written to since ``since_us``, and stays open."""
         key, name = self._key(NoticeKind.OPEN, path), shown(path)
         text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
-        hint = f"{_exclude_hint([path])}; or " if path else ""
+        hint = f"{_exclude_hint(path)}; or " if path else ""
         return ProtectionGap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
 
     def _busy(self, path: bytes) -> ProtectionGap:
@@ -282,7 +280,7 @@ class GapBook:
         key, name = self._key(NoticeKind.BUSY, path), shown(path)
         text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
         hint = (
-            f"{_exclude_hint([path])}; if commits must wait for it, also give it a "
+            f"{_exclude_hint(path)}; if commits must wait for it, also give it a "
             f"[[files]] table of its own; or {accept_hint(key)}"
         )
         return ProtectionGap(NoticeKind.BUSY, name, text, hint, key)
@@ -310,24 +308,23 @@ def _limited(gaps: Sequence[ProtectionGap]) -> Sequence[ProtectionGap]:
     return [*gaps[: _MAX_NOTICES - 1], rest[0]._replace(path="", text=_summary(rest))]
 
 
-def _advice(busy: Iterable[bytes]) -> tuple[str, ...]:
-    """Return a note that suggests excluding the busy files for which commits keep waiting, if there are any."""
-    if not (paths := sorted(busy)[:_MAX_NAMED]):
-        return ()
-    names = ", ".join(map(shown, paths))
-    return (f"commits wait for files that change all the time ({names}); {_exclude_hint(paths)}",)
+def exclusion_of(path: bytes) -> tuple[tuple[str, ...], str]:
+    """Return the patterns of `exclude` that leave a file out, and the condition under which that does no harm.
+
+    A SQLite database is incomplete without its side files, so it goes with them.
+    """
+    name = shown(path)
+    database = _SQLITE_SIDE_FILE.sub("", name)
+    pattern = f"/{glob.escape(database)}"
+    if database == name:
+        return (pattern,), "if it is a log or a cache"
+    return (pattern, f"{pattern}-*"), f"the database {database} needs this file; only if all of it is a cache"
 
 
-def _exclude_hint(paths: Iterable[bytes]) -> str:
-    """Say how to exclude these files. A SQLite database is incomplete without its side files, so it goes with them."""
-    patterns, condition = [], "if it is a log or a cache"
-    for name in map(shown, paths):
-        if (database := _SQLITE_SIDE_FILE.sub("", name)) != name:
-            condition = f"the database {database} needs this file; only if all of it is a cache"
-            patterns += [f"/{glob.escape(database)}", f"/{glob.escape(database)}-*"]
-        else:
-            patterns.append(f"/{glob.escape(name)}")
-    return f"{condition}, add exclude = [{', '.join(map(quoted, dict.fromkeys(patterns)))}] to the set in [[files]]"
+def _exclude_hint(path: bytes) -> str:
+    """Say how to exclude a file."""
+    patterns, condition = exclusion_of(path)
+    return f"{condition}, add exclude = [{', '.join(map(quoted, patterns))}] to the set in [[files]]"
 
 
 def _second(time_us: int) -> str:

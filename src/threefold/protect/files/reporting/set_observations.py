@@ -5,24 +5,29 @@ whole file, and the next commit waits for that. So a large *log*, a file to whic
 again, is *deferred*: it is stored in the background, like a file that stays open.
 
 Commits keep waiting for every other busy file. A small one costs little. One that is rewritten or replaced may be a
-cache, but the agent cannot tell that from a document that is saved often, whose commit needs it.
+cache, but the agent cannot tell that from a document that is saved often, whose commit needs it. So the
+beacon names the largest of them, and the administrator decides (health/rules/files_condition.py).
 """
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Container, Iterator
 from typing import Final, NamedTuple
 
 from threefold.kernel.output import words
 from threefold.kernel.output.finding import Finding
-from threefold.protect.files.reporting.gaps import MassChange
+from threefold.protect.files.reporting.gaps import MassChange, exclusion_of
 from threefold.protect.files.sources.path_changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
-from threefold.protect.reports.files_beacon import FilesProblemKind, files_problem
+from threefold.protect.reports.files_beacon import BusyFile, FilesProblemKind, files_problem
 from threefold.storage.files.file_version import Kind, Version, shown
 
 _PAUSE_US: Final = 120_000_000  # a longer pause between two changes begins the count again
 _QUIET_US: Final = 600_000_000  # after this long without a change, a file is no longer busy
 _NAMED_CHANGES: Final = 50
+_NAMED_LARGE_CHANGES: Final = 15  # suffice for a file whose changes have cost `_NAMED_READ_BYTES`
+_NAMED_READ_BYTES: Final = 100_000_000
+_MAX_NAMED: Final = 3
 _DEFERRED_APPENDS: Final = 20
 _DEFERRED_READ_BYTES: Final = 32_000_000  # of all counted appends together
 _SMALL_BYTES: Final = 256 * 1024
@@ -44,12 +49,13 @@ class _Count(NamedTuple):
 class BusyFiles:
     """Counts the changes of a set's files, to find the busy ones.
 
-    ``deferred`` has the large logs, which commits do not wait for. ``awaited`` has the other busy ones.
+    ``deferred`` has the large logs, which commits do not wait for. ``awaited`` has the other busy ones, each with
+    its size.
     """
 
     def __init__(self) -> None:
         self.deferred: set[bytes] = set()
-        self.awaited: set[bytes] = set()
+        self.awaited: dict[bytes, int] = {}
         self._counts: dict[bytes, _Count] = {}
 
     def __contains__(self, path: bytes) -> bool:
@@ -75,6 +81,11 @@ class BusyFiles:
             if not is_upload:
                 self._count(path, version.size, now_us, is_like_log=is_like_log)
 
+    def slowest(self) -> tuple[BusyFile, ...]:
+        """Return the largest of the busy files that commits wait for."""
+        paths = heapq.nlargest(_MAX_NAMED, self.awaited, key=self.awaited.__getitem__)
+        return tuple(BusyFile(shown(path), self.awaited[path], *exclusion_of(path)) for path in paths)
+
     def expire(self, now_us: int) -> None:
         """Forget the files that have stopped changing."""
         for path, count in list(self._counts.items()):
@@ -84,7 +95,8 @@ class BusyFiles:
     def _count(self, path: bytes, size: int, now_us: int, *, is_like_log: bool) -> None:
         """Count one more change of a file, and mark the file as busy once it reaches a limit.
 
-        For example, a log of 1 MB is deferred at its 32nd change, and one of 10 kB is named at its 50th.
+        For example, a log of 1 MB is deferred at its 32nd change, and one of 10 kB is named at its 50th. A database
+        of 40 MB is named at its 15th.
         """
         if path not in self._counts and len(self._counts) >= _MAX_COUNTED:
             return
@@ -93,16 +105,16 @@ class BusyFiles:
         appends = before.appends + 1 if is_like_log else 0
         self._counts[path] = _Count(changes, appends, now_us)
         if size >= _SMALL_BYTES and appends >= _DEFERRED_APPENDS and appends * size >= _DEFERRED_READ_BYTES:
-            self.awaited.discard(path)
+            self.awaited.pop(path, None)
             self.deferred.add(path)
-        elif changes >= _NAMED_CHANGES:
-            self.awaited.add(path)
+        elif changes >= _NAMED_CHANGES or (changes >= _NAMED_LARGE_CHANGES and changes * size >= _NAMED_READ_BYTES):
+            self.awaited[path] = size
 
     def _forget(self, path: bytes) -> None:
         """Stop treating a file as busy, and drop the count of its changes."""
         self._counts.pop(path, None)
         self.deferred.discard(path)
-        self.awaited.discard(path)
+        self.awaited.pop(path, None)
 
 
 class SetObservations:

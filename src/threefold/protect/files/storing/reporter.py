@@ -82,7 +82,8 @@ class Reporter:
             first_copy=first_copy and (bool(backlog.files) or starting),
             problems=(*self._stalled(recorder), *condition.problems(), *(gaps.problems if gaps else ())),
             accepted=gaps.accepted if gaps else (),
-            notes=(*(gaps.notes if gaps else ()), *filter(None, [self._observer.usage.advice])),
+            notes=tuple(filter(None, [self._observer.usage.advice])),
+            busy_files=condition.busy.slowest(),
             watches=self._observer.usage.folders,
             has_fanotify=self._observer.usage.has_fanotify,
             restore=absence.awaited.left if absence else None,
@@ -97,7 +98,6 @@ class Reporter:
             links=source.links.found.copy() if isinstance(source, FolderSource) else {},
             still_open=self._observer.still_open(),
             deferred=frozenset(busy.deferred),
-            awaited_busy=frozenset(busy.awaited),
             is_scanned=not self._set.waits,
             more_watches=self._observer.usage.remedy if self._observer.is_partly_scanned else "",
         )
