@@ -12,6 +12,7 @@ from threefold.health.health_feature import HealthFeature
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, FreeText, Remedy, RunsAs
 from threefold.kernel.output.words import moment
 from threefold.kernel.parsing.json_records import load_record
 from threefold.kernel.protocols.desk_protocol import DeskState
@@ -98,19 +99,19 @@ def _at_site(state: DeskState, settings: Settings, context: Context) -> Iterator
     leader = context.own_status()
     is_refused = leader is not None and leader.epoch < state.epoch
     if is_refused or state.system not in {"", settings.system.name}:
-        yield _away(f"the desk serves another site ({state.system})", f"threefold desk connect {settings.desk.url}")
+        yield _away(f"the desk serves another site ({state.system})", Command("desk connect", str(settings.desk.url)))
     elif state.failure:
         reason, _, hint = state.failure.partition("; hint: ")
         cause = f"the last feed of the emergency desk failed ({reason})"
-        remedy = hint or "threefold desk feed"
+        remedy = FreeText(hint) or Command("desk feed")
         yield Finding(_FEED, Severity.WARNING, cause, remedy, _OUTDATED, "desk", min_delay_s=_RETRY_S)
     else:
-        yield _age_of_feed(state, "`threefold desk feed` feeds it, or says why it cannot")
+        yield _age_of_feed(state, Remedy(Command("desk feed").quoted, " feeds it, or says why it cannot"))
 
 
 def _at_desk(state: DeskState, url: str, now: datetime) -> Iterator[Finding]:
     if not state.system:
-        remedy = f"run at the site: threefold desk connect {url}"
+        remedy = _at_the_site("connect", url)
         yield Finding(_FEED, Severity.NOTE, "no site has reported to this desk yet", remedy, subject="desk")
         return
     if state.is_silent:
@@ -121,7 +122,12 @@ def _at_desk(state: DeskState, url: str, now: datetime) -> Iterator[Finding]:
         yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", since_s=since_s, at_once=True)
     else:
         yield Finding(_SILENT, Severity.OK, f"the site {state.system} reports to the desk", subject="desk")
-    yield _age_of_feed(state, "run at the site: threefold desk feed")
+    yield _age_of_feed(state, _at_the_site("feed"))
+
+
+def _at_the_site(*arguments: str) -> str:
+    """Name a command of `threefold desk` for the site. It must not get the desk's sudo or the path of its settings."""
+    return Remedy("run at the site: ", Command("", "threefold", "desk", *arguments, runs_as=RunsAs.ANYONE))
 
 
 def _age_of_feed(state: DeskState, remedy: str) -> Finding:

@@ -22,6 +22,7 @@ from threefold.health.rules.protection import Assessment, Protection
 from threefold.health.status.status_lines import LineScope, StatusLine, StatusTable, Tone
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Metric
+from threefold.kernel.output.remedy import Command, FreeText
 from threefold.kernel.output.words import duration, plural
 from threefold.protect.components import warm_site
 from threefold.protect.primary.cluster_manager import Manager
@@ -131,13 +132,15 @@ def of_standbys(agents: Mapping[str, SiteAgentStatus], now: datetime, *, active:
         elif agent.role == "stopped" or age_s >= _MAX_BEACON_AGE_S:
             text = f"no agent maintains a standby at {site}"
             yield Finding(
-                fault, Severity.WARNING if site == warm else Severity.OK, text, f"threefold standby --site {site}"
+                fault, Severity.WARNING if site == warm else Severity.OK, text, Command("standby", "--site", site)
             )
         elif agent.copy_ready or agent.role == "active":
             yield Finding(fault, Severity.OK, f"the standby at {site} replays again")
         else:
             text = f"the standby at {site} cannot take over: {agent.copy_why or 'it is being prepared'}"
-            yield Finding(fault, Severity.WARNING, text, str(agent.position.get("hint") or "see the log of its agent"))
+            yield Finding(
+                fault, Severity.WARNING, text, FreeText(agent.position.get("hint") or "see the log of its agent")
+            )
         if "machine" in agent.position or site == active:
             yield _of_machine(site, () if site == active else agent.position["machine"])
 
@@ -262,7 +265,7 @@ def former_lines(sites: Sites) -> list[StatusLine]:
 
 
 def rebuild_command(site: str) -> str:
-    return f"threefold standby --site {site} --rebuild"
+    return Command("standby", "--site", site, "--rebuild")
 
 
 # --- JSON ---

@@ -13,6 +13,7 @@ from typing import Final, Literal
 
 from threefold.features.failover.failover_policy import CLUSTER_GRACE_S, FailoverPolicy
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.primary.cluster_manager import Manager
 
 # A restart of PostgreSQL refuses connections for about this long and should not cause a switch.
@@ -82,7 +83,9 @@ def _check_standby(facts: FailoverReadiness) -> Iterator[Finding]:
         yield Finding("recovery-data-dir", Severity.WARNING, cause, "data_dir in [recovery]", effect, subject=name)
     elif warm and not facts.agent_lives:
         cause = f"no agent maintains a standby at {facts.recovery}, but the settings ask for a warm one"
-        remedy = f"threefold standby --site {facts.recovery}, or let threefold protect run there, which starts it"
+        remedy = Remedy(
+            Command("standby", "--site", facts.recovery), ", or let ", Command("protect"), " run there, which starts it"
+        )
         yield Finding("recovery-agent", Severity.WARNING, cause, remedy, subject=name)
     elif warm and facts.copy:
         yield Finding(
@@ -131,7 +134,7 @@ def _check_monitors(facts: FailoverReadiness) -> Iterator[Finding]:
             "witnesses",
             Severity.WARNING,
             cause,
-            "threefold sentinel, at a third site and at the primary's site",
+            Remedy(Command("sentinel"), ", at a third site and at the primary's site"),
             effect,
             subject="witnesses",
         )

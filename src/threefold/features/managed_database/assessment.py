@@ -14,18 +14,24 @@ from threefold.features.managed_database.source_continuity import WENT_BACK
 from threefold.health.rules.protection import Assessment, state_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.finding import Finding, Severity, gravest_first
+from threefold.kernel.output.remedy import Command, Remedy
 
 WITHOUT_STORES: Final = Finding(
     "source",
     Severity.CRITICAL,
     "the copy's server does not wait for the stores, so it confirms changes that they lack",
-    "see `threefold check`",
+    Remedy("see ", Command("check").quoted),
 )
 RECOVERED: Final = "this copy was recovered or upgraded, so it does not follow the source"
-RECOVERED_HINT: Final = "to work with it: `threefold source promote`; to follow again: `threefold source init --again`"
+RECOVERED_HINT: Final = Remedy(
+    "to work with it: ",
+    Command("source promote").quoted,
+    "; to follow again: ",
+    Command("source init", "--again").quoted,
+)
 RESTARTED: Final = "the copy's server has restarted, and lacks confirmed changes if its disk went back in time"
 INTERRUPTED: Final = "the stream of changes was interrupted, and the slot may have skipped some"
-_RUN: Final = "threefold source run"
+_RUN: Final = Command("source run")
 _SEE_LOG: Final = "if this lasts, see the log of `threefold source run`"
 _MAX_NAMED: Final = 3
 _COMPARISON_GRACE_S: Final = 3600.0
@@ -91,7 +97,7 @@ def promoted_refusal(config: SourceConfig) -> Refused:
 
 def unknown(reason: str) -> CopyCondition:
     """Return the condition of a copy that could not be measured, with the reason as its only fault."""
-    fault = Finding("source", Severity.UNKNOWN, f"the state of the copy is unknown: {reason}", "threefold source check")
+    fault = Finding("source", Severity.UNKNOWN, f"the state of the copy is unknown: {reason}", Command("source check"))
     return CopyCondition(CopyFacts(error=reason), (fault,))
 
 
@@ -108,7 +114,7 @@ def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
         faults += unknown("its lag is not measured yet").faults
     if (facts.compared_s or 0.0) > 2 * config.compare_every_s + _COMPARISON_GRACE_S:
         faults.append(
-            Finding("source", Severity.WARNING, "the comparison of the rows is overdue", "threefold source compare")
+            Finding("source", Severity.WARNING, "the comparison of the rows is overdue", Command("source compare"))
         )
     return CopyCondition(facts, tuple(faults))
 
@@ -121,9 +127,11 @@ def _breaks(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
     if now and not now.continues(record.identity):
         yield OTHER_SYSTEM, OTHER_SYSTEM_HINT
     elif record.went_back:
-        hint = (
-            f"`{_RUN}` makes a new copy unless the source's synchronous_standby_names lists {config.standby_name}; "
-            "to work with this copy instead: `threefold source promote --force`"
+        hint = Remedy(
+            _RUN.quoted,
+            f" makes a new copy unless the source's synchronous_standby_names lists {config.standby_name}; ",
+            "to work with this copy instead: ",
+            Command("source promote", "--force").quoted,
         )
         yield WENT_BACK, hint
     elif now and now != record.identity:
@@ -135,7 +143,7 @@ def _breaks(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
 def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]:
     """Yield a text and a hint for each reason why the copy lacks data of the source, or soon will."""
     if facts.state is None:
-        yield "the source has no copy yet", "threefold source init"
+        yield "the source has no copy yet", Command("source init")
         return
     if facts.state.promoted:
         return
@@ -167,10 +175,10 @@ def _delays(facts: CopyFacts, problem: str, config: SourceConfig) -> Iterator[tu
     ``problem`` is a failure that is reported already, and that explains an outdated schema.
     """
     if not facts.error and facts.slot is None:
-        yield "the source has lost the copy's replication slot", f"`{_RUN}` makes a new copy; see its log"
+        yield "the source has lost the copy's replication slot", Remedy(_RUN.quoted, " makes a new copy; see its log")
     elif not facts.streaming:
-        hint = _SEE_LOG if facts.maintained else f"with zero loss, the source's commits wait until `{_RUN}` starts"
-        yield "the copy receives no changes", hint
+        start = Remedy("with zero loss, the source's commits wait until ", _RUN.quoted, " starts")
+        yield "the copy receives no changes", _SEE_LOG if facts.maintained else start
     if (facts.lag_s or 0.0) > config.max_lag_s:
         yield f"the copy is {facts.lag_s:.0f} s behind the source", "it also waits while `threefold protect` is down"
     if not (facts.error or facts.schema_current or problem):

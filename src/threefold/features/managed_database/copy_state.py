@@ -16,10 +16,13 @@ from psycopg.errors import Diagnostic
 
 from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier, literal
 
 OTHER_SYSTEM: Final = "the source is another database than the one that was copied"
-OTHER_SYSTEM_HINT: Final = "check dsn in [source]; `threefold source init --again` replaces the copy"
+OTHER_SYSTEM_HINT: Final = Remedy(
+    "check dsn in [source]; ", Command("source init", "--again").quoted, " replaces the copy"
+)
 
 # The reasons for which a table is pending: its rows may differ from those of the source.
 NOT_LOADED: Final = "not loaded"

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import CreateResult, ObjectStore, Unknown
 
@@ -17,9 +18,10 @@ KEY: Final = "beacons/checks"
 _BODY: Final = b"Threefold tests that this object cannot be created again.\n"
 _TIMEOUT_S: Final = 10.0
 _ATTEMPTS: Final = 3  # the first one creates an absent object, and the store may be emptied before the second
-REMEDY: Final = (
-    "undo the change at that store, such as versioning on Ceph or a new proxy, or replace the store "
-    "(docs/howto/replace-a-store.md)"
+REMEDY: Final = Remedy(
+    "undo the change at that store, such as versioning on Ceph or a new proxy, or replace the store (",
+    ManualPage("docs/howto/replace-a-store.md"),
+    ")",
 )
 
 

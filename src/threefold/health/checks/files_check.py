@@ -15,6 +15,7 @@ from threefold.health.rules.files_condition import fault_id
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.applications.acceptance import meaningless, quoted
 from threefold.protect.components import Components
 from threefold.protect.files.wiring.files_rows import row_source
@@ -24,7 +25,7 @@ from threefold.settings.file_paths import path_at
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
 
-_COPY_THE_KEY: Final = "delete it from [system], or copy the key from the hint of `threefold status`"
+_COPY_THE_KEY: Final = Remedy("delete it from [system], or copy the key from the hint of ", Command("status").quoted)
 
 
 async def check_files(parts: Components, dsn: str | None, site: str) -> list[Finding]:

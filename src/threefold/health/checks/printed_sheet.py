@@ -8,6 +8,7 @@ from typing import Final
 from threefold.health.checks.context import Context
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import together
 from threefold.recover.sheet.printed import changes, essentials_of, read_printed
 from threefold.recover.sheet.server_facts import ServerFacts, read_server
@@ -28,4 +29,6 @@ async def check_sheet(context: Context) -> list[Finding]:
     if not changed:
         return []
     cause = f"the printed recovery sheet is outdated: {together(changed)} changed"
-    return [Finding(KIND, Severity.NOTE, cause, "print a new one: `threefold keys sheet`", subject="sheet")]
+    return [
+        Finding(KIND, Severity.NOTE, cause, Remedy("print a new one: ", Command("keys sheet").quoted), subject="sheet")
+    ]

@@ -12,11 +12,14 @@ from threefold.health.alerts.channels import failure_of
 from threefold.health.alerts.notifier import UNDELIVERED, UNREACHABLE
 from threefold.health.checks.context import Context
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 
 _CONSEQUENCE: Final = "this receiver would not learn of a fault"
 _HEARTBEAT_DELAYS: Final = 3  # times [alerts] delay: one failed call counts until the next
 _RETRY_S: Final = 3.0
-REMEDY: Final = "run `threefold alerts test`; `threefold alerts set` changes the receiver"
+REMEDY: Final[str] = Remedy(
+    "run ", Command("alerts test").quoted, "; ", Command("alerts set").quoted, " changes the receiver"
+)
 
 
 async def check_delivery(context: Context) -> list[Finding]:
@@ -49,7 +52,8 @@ async def lasting_failure(test: Callable[[], None], context: Context) -> str:
 def _finding(kind: str, receiver: str, reason: str, remedy: str) -> Finding:
     if receiver == "heartbeat":
         cause, consequence = f"cannot call the heartbeat ({reason})", "its receiver cannot tell a disaster from this"
-        remedy = "check its monitor; `threefold alerts set` changes its URL" if remedy == REMEDY else remedy
+        if remedy == REMEDY:
+            remedy = Remedy("check its monitor; ", Command("alerts set").quoted, " changes its URL")
     else:
         cause, consequence = f"cannot send alerts to {receiver} ({reason})", _CONSEQUENCE
     return Finding(f"{kind}/{receiver}", Severity.WARNING, cause, remedy, consequence, subject="alerts")

@@ -11,6 +11,7 @@ from threefold.health.checks.context import Context
 from threefold.health.checks.site_stores import site_finding
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.kernel.output.words import duration
 from threefold.protect.components import Components
 from threefold.storage.quorum.object_keys import WRAPPED
@@ -111,5 +112,5 @@ async def _wrapped_copies(parts: Components) -> list[Finding]:
         cause = "unknown whether the stores hold a wrapped copy of the key: too few answer"
         return [Finding("wrapped-key-unchecked", Severity.WARNING, cause, subject="key for recovery")]
     cause, effect = "the stores hold no wrapped copy of the key", "if this machine is lost, so is the key"
-    remedy = "set [keys] wrapped (docs/howto/keep-the-key.md)"
+    remedy = Remedy("set [keys] wrapped (", ManualPage("docs/howto/keep-the-key.md"), ")")
     return [Finding("wrapped-key", Severity.WARNING, cause, remedy, effect, subject="key for recovery")]

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.protect.applications.known_applications import Application, PresetFiles
 from threefold.protect.applications.left_out import LeftOut
 
@@ -25,7 +26,7 @@ def without_files(application: Application) -> Finding:
         f"files-unprotected/{application.database}",
         Severity.WARNING,
         cause,
-        f"add [[files]] (docs/howto/protect-files.md) for {places}",
+        Remedy("add [[files]] (", ManualPage("docs/howto/protect-files.md"), f") for {places}"),
         subject="files",
     )
 

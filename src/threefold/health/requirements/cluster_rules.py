@@ -13,6 +13,7 @@ from typing import Final
 from threefold.health.requirements.rules import names_remedy
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.postgres.login_refusal import access_line, is_by_access_rule, refusal_of
 from threefold.protect.primary import manager_advice as advice
 from threefold.protect.primary.cluster_manager import Manager, Tool, is_ours
@@ -116,7 +117,7 @@ def _writable(facts: Facts) -> Iterator[Finding]:
             "several-primaries",
             Severity.CRITICAL,
             cause,
-            "-- `threefold status` says which one to stop",
+            Remedy("-- ", Command("status").quoted, " says which one to stop"),
             subject="nodes",
         )
 

@@ -22,6 +22,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
 from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import plural, size
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.postgres import server_errors
@@ -100,10 +101,12 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], Surv
         cause, remedy = f"{_path(files.root)} does not answer", "check its file system"
     except FileNotFoundError:
         cause = f"{_path(files.root)} not found on this host"
-        remedy = "correct `path` in [[files]], or run `threefold check` on the host that has the files"
+        remedy = Remedy(
+            "correct `path` in [[files]], or run ", Command("check").quoted, " on the host that has the files"
+        )
     except OSError as error:
         cause = f"user {_user()} cannot read {_path(files.root)}: {(error.strerror or 'unknown reason').lower()}"
-        remedy = "run `threefold check` as the agent's user"
+        remedy = Remedy("run ", Command("check").quoted, " as the agent's user")
     return [Finding(f"files-path/{files.name}", Severity.WARNING, cause, remedy, subject=name)], None
 
 
@@ -323,7 +326,7 @@ async def check_query(
             f"references-unchecked/{name}",
             Severity.WARNING,
             f"not checked: {error}",
-            "threefold drill run",
+            Command("drill run"),
             subject=title,
         )
     except ThreefoldError as error:

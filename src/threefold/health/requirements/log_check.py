@@ -13,7 +13,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.remedy import Remedy
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
@@ -34,6 +34,7 @@ from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import read_store_statuses
 from threefold.storage.stores.store import ObjectStore
 
+_PROTECT: Final = Remedy("-- shell: ", Command("protect"))
 _NAME: Final = "log"
 
 
@@ -67,9 +68,7 @@ async def check_log(
     if spool is not None:
         cause = f"{spool} holds confirmed changes"
         effect = "`threefold protect` writes them to the log first"
-        return LogCheck(
-            Finding("log-spool", Severity.WARNING, cause, "-- shell: threefold protect", effect, subject=_NAME)
-        )
+        return LogCheck(Finding("log-spool", Severity.WARNING, cause, _PROTECT, effect, subject=_NAME))
     rolled_back: dict[str, str] = {}
     try:
         decision, caught_up = await _decide(
@@ -88,7 +87,9 @@ async def check_log(
         if judgement and judgement.standing.needs_person and not is_chosen(judgement.server, judgement.chain):
             cause = explanation(judgement.standing, judgement.leader)
             return LogCheck(
-                Finding("log-production", Severity.WARNING, cause, "-- shell: threefold status", subject=_NAME)
+                Finding(
+                    "log-production", Severity.WARNING, cause, Remedy("-- shell: ", Command("status")), subject=_NAME
+                )
             )
     found = finding(decision, lost or "")
     if rolled_back and not found.is_fault:
@@ -135,7 +136,7 @@ def _of_failed_read(error: ThreefoldError) -> Finding:
     """Describe why the log could not be compared. A master key that this host lacks is no loss of data."""
     if isinstance(error, Damaged) and not isinstance(error, UnknownMasterKey):
         cause = f"the log is unreadable ({error.message})"
-        remedy = "run `threefold store scrub`, and then see `threefold status`"
+        remedy = Remedy("run ", Command("store scrub").quoted, ", and then see ", Command("status").quoted)
         return Finding("data-lost/log", Severity.CRITICAL, cause, remedy, "a recovery would fail", _NAME)
     unchecked = error.as_finding("log-unchecked", Severity.WARNING, subject=_NAME)
     return unchecked.within("unknown whether the primary continues the log: ")
@@ -155,7 +156,7 @@ def finding(decision: LogContinuation | NewPart | None, lost_slot: str) -> Findi
     lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
     cause = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
     cause += "; a copy or a replaced primary first needs --take-over" if decision.lacks else ""
-    return Finding("log-new-part", Severity.WARNING, cause, "-- shell: threefold protect", subject=_NAME)
+    return Finding("log-new-part", Severity.WARNING, cause, _PROTECT, subject=_NAME)
 
 
 async def _decide(

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier
 from threefold.protect.primary.primary_facts import Facts
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
@@ -27,8 +28,12 @@ def session_findings(facts: Facts) -> Iterator[Finding]:
             "grant-in-dumps",
             Severity.WARNING,
             f"the right of {facts.role} to read the access rules is granted in {names}",
-            f"-- `threefold up` with --admin moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n"
-            f"-- and in {names}:\n{revoke_rules(facts.role)}",
+            Remedy(
+                "-- ",
+                Command("up").quoted,
+                f" with --admin moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n",
+                f"-- and in {names}:\n{revoke_rules(facts.role)}",
+            ),
             "only a superuser can restore a dump of it without errors",
             subject="dumps",
         )
