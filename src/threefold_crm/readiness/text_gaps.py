@@ -17,9 +17,9 @@ _STAND_INS: Final = ("Unknown sender", "Erased person", "(No customer)")  # the 
 
 def fill(text: str, values: Mapping[str, str | None]) -> str:
     """Replace all placeholders. One that ``values`` lacks becomes a gap such as ``[unknown field: firstname]``."""
-    unknown = {name: f"[unknown field: {name.strip('{} ')}]" for name in placeholders.unknown(text, values)}
+    gaps = {name: f"[unknown field: {name.strip('{} ')}]" for name in placeholders.unknown(text, values)}
     known = {name: (value or "").strip() or f"[{name.replace('_', ' ')}]" for name, value in values.items()}
-    return placeholders.fill(text, unknown | known)
+    return placeholders.fill(text, gaps | known)
 
 
 def names_of(contact: Mapping[str, Any]) -> dict[str, str]:

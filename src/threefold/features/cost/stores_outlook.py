@@ -11,10 +11,10 @@ from functools import partial
 from typing import Final
 
 from threefold.features.cost.bill_forecast import DatabaseActivity, Forecast, PlannedStore, forecast
+from threefold.features.cost.measurements import DAY_S
 from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.price_table import prices_of, providers_of
 from threefold.features.cost.prices import OWN, Prices
-from threefold.health.requirements.activity import DAY_S
 from threefold.host.init.for_database.store_trial import Trial
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import milliseconds, together

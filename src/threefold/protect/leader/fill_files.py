@@ -15,11 +15,11 @@ from contextlib import suppress
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Fenced
-from threefold.kernel.majority import QUORUM
 from threefold.storage.files import set_keys
 from threefold.storage.files.journal_writer import fence
 from threefold.storage.files.set_objects import is_seal
 from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown
 
 JOURNAL = f"{set_keys.PREFIX}/{set_keys.JOURNAL}/"

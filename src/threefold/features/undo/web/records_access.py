@@ -6,8 +6,8 @@ import re
 from dataclasses import dataclass, field
 from typing import Final
 
-from starlette.requests import Request
-from starlette.responses import JSONResponse, Response
+from fastapi import Request, Response
+from fastapi.responses import JSONResponse
 
 from threefold.kernel.errors import BadInput
 from threefold.ui.web.secret_link import Denial, Exposure, check_origin, check_size, matches, split_link
