@@ -97,7 +97,12 @@ class Placement:
         """Do the work of `place` for ``--reuse``, which fetches all of the log before it changes the old database."""
         planned = self.planned
         replacement = Replacement(
-            old, planned.preparation, self.vault, planned.manifest, self.progress, self.connections.last_check
+            old=old,
+            preparation=planned.preparation,
+            vault=self.vault,
+            manifest=planned.manifest,
+            progress=self.progress,
+            last_check=self.connections.last_check,
         )
         fetched, plan, found = await replacement.place(planned.plan, planned.log)
         return fetched, await self._prepare_whole_replay(plan, found)

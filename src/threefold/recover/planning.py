@@ -110,7 +110,16 @@ class Planner:
             self._claim(preparation, manifest)
 
         return PlannedRecovery(
-            plan, log, manifest, selected, preparation, replaced, binaries, machine, origin, may_overlap
+            plan=plan,
+            log=log,
+            manifest=manifest,
+            selected=selected,
+            preparation=preparation,
+            replaced=replaced,
+            binaries=binaries,
+            machine=machine,
+            origin=origin,
+            may_overlap=may_overlap,
         )
 
     def _begin_reading_origin(self, log: OpenLog) -> OriginReading | None:

@@ -79,7 +79,15 @@ async def recover(
     for note in request.notes:
         progress_log.note(note)
     vault = Vault(only_store(stores, request.only), keyring, clock, note=progress_log.note)
-    search = PointSearch(vault, stores, progress_log, open_log, request.target, request.protected, request.history)
+    search = PointSearch(
+        vault=vault,
+        all_stores=stores,
+        progress=progress_log,
+        open_log=open_log,
+        target=request.target,
+        protected=request.protected,
+        wanted=request.history,
+    )
     try:
         async with AsyncExitStack() as tasks:
             return await _recover(request, vault, search, progress_log, tasks, may_overlap=True)
@@ -111,10 +119,26 @@ async def _recover(
 
     # Choose the snapshot and the log, and write them into the folder.
     try:
-        planner = Planner(request, vault, search, progress_log, connections, old, tasks)
+        planner = Planner(
+            request=request,
+            vault=vault,
+            search=search,
+            progress=progress_log,
+            connections=connections,
+            old=old,
+            tasks=tasks,
+        )
         with progress_log.phase("plan"):
             planned = await planner.plan(may_overlap=may_overlap)
-        work = Placement(request, planned, vault, search, progress_log, connections, tasks)
+        work = Placement(
+            request=request,
+            planned=planned,
+            vault=vault,
+            search=search,
+            progress=progress_log,
+            connections=connections,
+            tasks=tasks,
+        )
         fetched, replay = await work.place()
         # With a `rest` of the log, this is decided when that has been fetched.
         indexes = None if work.rest else await work.index_rebuild(planned.plan, replay)
@@ -185,17 +209,17 @@ async def _complete(work: Placement, replay: Replay, indexes: IndexRebuild | Non
 async def _open(work: Placement, placed: _Folder, server: Server) -> _Folder:
     """Let ``server`` replay the log, and open it for clients."""
     opening = Opening(
-        server,
-        work.planned.plan,
-        placed.replay,
-        placed.files,
-        work.connections,
-        work.vault.clock,
-        work.progress,
-        placed.indexes,
-        work.planned.selected,
-        work.rest,
-        work.request.drill,
+        server=server,
+        plan=work.planned.plan,
+        replay=placed.replay,
+        files=placed.files,
+        connections=work.connections,
+        clock=work.vault.clock,
+        progress=work.progress,
+        indexes=placed.indexes,
+        selected=work.planned.selected,
+        rest=work.rest,
+        drill=work.request.drill,
     )
     with work.progress.phase("replay"):
         promoted = await opening.run(work.record)

@@ -15,7 +15,7 @@ import re
 import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import Final
 
@@ -69,7 +69,8 @@ def new_cluster(system: str, folder: Path, major: int, starters: Sequence[Starte
     stem = re.sub(r"[^A-Za-z0-9]", "_", folder.name if in_usual_place else system)
     deleted = (each.cluster for each in starters if each.cluster and each.is_abandoned)
     reusable = {each.config for each in deleted if each.reads_data_folder}
-    configs = (clusters_folder() / str(major) / f"{stem}{f'_{number}' * (number > 1)}" for number in count(1))
+    names = chain([stem], (f"{stem}_{number}" for number in count(2)))
+    configs = (clusters_folder() / str(major) / name for name in names)
     config = next(each for each in configs if each in reusable or not os.path.lexists(each))
     return Cluster(config, folder, effective(folder).get("port", "5432"), "manual")
 

@@ -19,7 +19,7 @@ import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
-from itertools import count
+from itertools import chain, count
 from pathlib import Path
 from typing import Final, Literal
 
@@ -105,13 +105,17 @@ def _why_no_cluster(server: Server, starters: Sequence[Starter]) -> str:
 
 
 def _unit(server: Server, settings: Settings, starters: Sequence[Starter]) -> DatabaseUnit:
-    folder, wal = server.data_dir.resolve(), server.data_dir / "pg_wal"
+    folder = server.data_dir.resolve()
+    linked = list(links(folder).values())
+    wal = server.data_dir / "pg_wal"
+    if wal.is_symlink():
+        linked.append(wal)
     return DatabaseUnit(
         settings.system.name,
         lasting_path(server.binaries.program("postgres")),
         folder,
         server.account.name,
-        folders=[each.resolve() for each in (*links(folder).values(), *[wal] * wal.is_symlink())],
+        folders=[each.resolve() for each in linked],
         socket_folders=list(_socket_folders(folder)),
         environment={name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ},
         after=_commit_services(settings),
@@ -243,7 +247,7 @@ def _free_name(system: str, starters: Sequence[Starter]) -> str:
     """Choose a name that no unit has, or that of Threefold's unit for a database that was deleted."""
     stem = "postgresql-" + re.sub(r"[^A-Za-z0-9_.-]", "_", system)
     abandoned = {each.unit for each in starters if each.is_ours and each.is_abandoned}
-    names = (f"{stem}{f'-{number}' * (number > 1)}.service" for number in count(1))
+    names = chain([f"{stem}.service"], (f"{stem}-{number}.service" for number in count(2)))
     return next(name for name in names if name in abandoned or not _exists(name))
 
 

@@ -131,11 +131,14 @@ class SpoolFile:
                 record = head["declaration"]
                 refuse_later_fields(Declaration, record)
                 declaration = from_json(Declaration, record, end=None)
-                log, end, size = int(head["log"]), declaration.start, len(line)
+                log = int(head["log"])
             except (ValueError, TypeError, KeyError, OverflowError) as error:
                 raise Damaged(f"{path} is not a spool file") from error
+            end = declaration.start
+            size = len(line)
             while (frame := _frame_at(file, size)) and frame[0] == end:
-                end, size = Lsn(end + frame[1]), size + _FRAME.size + frame[1]
+                end = Lsn(end + frame[1])
+                size += _FRAME.size + frame[1]
             if not drained and ((frame and frame[1]) or _has_later_frame(file, size, end, first=size == len(line))):
                 raise Damaged(
                     f"{path} is damaged at {end}, and has confirmed changes after it",
@@ -179,13 +182,15 @@ class SpoolFile:
                     raise Damaged(f"{self.path} is damaged after {start}")
                 self._next = (start, offset)
                 return data[at - start :]
-            start, offset = Lsn(start + length), offset + _FRAME.size + length
+            start = Lsn(start + length)
+            offset += _FRAME.size + length
             self._next = (start, offset)
         return b""
 
     def bytes(self, begin: Lsn, end: Lsn) -> bytes:
         """Return the WAL from ``begin`` to ``end``, across frames. The result is shorter if the spool ends earlier."""
-        parts, at = [], begin
+        parts = []
+        at = begin
         while at < end and (data := self.read(at)):
             parts.append(data)
             at = Lsn(at + len(data))

@@ -289,7 +289,14 @@ class _Backup:
     def manifest(self, summary: Summary, intake: SnapshotPacker) -> Manifest:
         """Build the snapshot's manifest from what ``intake`` has received, and the parent's chunks that remain."""
         files = tuple(file.frozen() for file in intake.files)
-        stored = Manifest(summary, files, tuple(intake.directories), intake.names, intake.places, self._text())
+        stored = Manifest(
+            summary=summary,
+            files=files,
+            directories=tuple(intake.directories),
+            names=intake.names,
+            places=intake.places,
+            backup_manifest=self._text(),
+        )
         return self._changes.complete(stored) if self._changes else stored
 
     def _text(self) -> str:

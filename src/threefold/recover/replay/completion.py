@@ -133,7 +133,14 @@ async def end_at_target(
     certain = stop.quiet_from if isinstance(plan.target, Time) else stop.end
     highest, last = wal_scan.limits([int(first_limits[name]) for name in LIMITS], replayed, certain)
     creates_database = any(each.type in {CREATE_DATABASE, COPY_DATABASE} for each in replayed)
-    return Replay(destination, remaining, stop, highest, last, creates_database)
+    return Replay(
+        destination=destination,
+        tablespaces=remaining,
+        stop=stop,
+        highest_limits=highest,
+        last_limits=last,
+        creates_database=creates_database,
+    )
 
 
 def _snapshot_limits(destination: Destination) -> dict[str, str]:

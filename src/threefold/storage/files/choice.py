@@ -190,7 +190,15 @@ def _branch_of_recovery(
         origin = replace(origin, forks=older, recoveries=moment.recoveries[:-1])
     parent = next(iter(Lineage(branches, origin).lines), 0)
     _, fork = forks[-1]
-    return Branch(moment.line, run, parent, fork, began_us, origin, last.server)
+    return Branch(
+        line=moment.line,
+        first_run=run,
+        parent=parent,
+        limit=fork,
+        began_us=began_us,
+        origin=origin,
+        recovery=last.server,
+    )
 
 
 def is_visible(limits: Limits, run: int, line: int, after: int, before: int, watched: bool) -> bool:

@@ -430,7 +430,9 @@ class Appender:
         start = self._cut
         end = Lsn(start + len(payload))
         body = self._scope.codec.encode_entry(self._first, slot, start, end, self._link, frame)
-        part = SettledWal(self._first.timeline, start, payload, self._epoch, slot, frame)
+        part = SettledWal(
+            timeline=self._first.timeline, start=start, data=payload, epoch=self._epoch, slot=slot, compressed=frame
+        )
         key = object_keys.slot_key(self._epoch, slot)
         return QueuedObject(key, body, end, part, sha256(body).digest(), cut_at=now, slot=slot)
 
@@ -441,7 +443,13 @@ class Appender:
         whole = self._builder.whole.popleft()
         scope = self._scope
         header = Header(
-            ObjectKind.SEGMENT, whole.next_epoch, whole.next_slot, scope.writer, whole.timeline, whole.start, whole.end
+            kind=ObjectKind.SEGMENT,
+            epoch=whole.next_epoch,
+            slot=whole.next_slot,
+            writer=scope.writer,
+            timeline=whole.timeline,
+            start=whole.start,
+            end=whole.end,
         )
         key = object_keys.segment_key(whole.timeline, segment_of(scope, whole.start))
         item = QueuedObject(key, b"", whole.end, None, segment=True)

@@ -260,7 +260,15 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
                 raise _missing_error(scope, trimmed.missing) from None
             yield Pause(RETRY_PAUSE_S)
         else:
-            return LogState(part.spans, timeline, part.end, segment, tuple(path.recent), (), tuple(path.damaged))
+            return LogState(
+                spans=part.spans,
+                timeline=timeline,
+                placed=part.end,
+                segment=segment,
+                recent=tuple(path.recent),
+                tail=(),
+                damaged=tuple(path.damaged),
+            )
 
 
 def _after_gap(scope: Scope, history: History, timeline: int, segment: SegmentAt | None) -> Procedure[SegmentAt | None]:
@@ -425,7 +433,18 @@ def _log_state(
         # All entries of the epoch, including slot 0, belong to the tail.
         spans = history
         placed = header.start
-    return LogState(spans, header.timeline, placed, segment, recent, tail, damaged, membership, earlier, heirs)
+    return LogState(
+        spans=spans,
+        timeline=header.timeline,
+        placed=placed,
+        segment=segment,
+        recent=recent,
+        tail=tail,
+        damaged=damaged,
+        membership=membership,
+        earlier=earlier,
+        heirs=heirs,
+    )
 
 
 def _placed_span(start: Header, segment: SegmentAt | None, path: WalkedEntries) -> Span:
@@ -460,5 +479,13 @@ def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: Wal
     recent = tuple(path.recent)
     damaged = tuple(path.damaged)
     return LogState(
-        tuple(spans), spans[-1].timeline, end, segment, recent, (), damaged, membership_of(head), earlier_parts(head)
+        spans=tuple(spans),
+        timeline=spans[-1].timeline,
+        placed=end,
+        segment=segment,
+        recent=recent,
+        tail=(),
+        damaged=damaged,
+        membership=membership_of(head),
+        earlier=earlier_parts(head),
     )

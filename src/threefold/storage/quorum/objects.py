@@ -266,7 +266,16 @@ class Codec:
             raise Damaged(f"an object belongs to the log of another database system, {log}, not {self.log}")
         if self._order[mark] > self._order[self._mark]:
             self._mark = mark
-        return Header(ObjectKind(kind), epoch, slot, writer.hex(), timeline, Lsn(start), Lsn(end), link)
+        return Header(
+            kind=ObjectKind(kind),
+            epoch=epoch,
+            slot=slot,
+            writer=writer.hex(),
+            timeline=timeline,
+            start=Lsn(start),
+            end=Lsn(end),
+            link=link,
+        )
 
     def _is_authentic(self, head: bytes, tag: bytes) -> bool:
         """Decide whether ``tag`` is the valid HMAC of the header ``head``.

@@ -83,7 +83,15 @@ def opening_of_part(
     # Heirs bar timelines by their numbers, and those of the new part may begin lower.
     higher = not successor and all(each.timeline < timeline_of(timeline) for each in found.heirs)
     heirs = found.heirs if higher else ()
-    return EpochOpening((), timeline, at, b"", found.membership, (*found.earlier, before), heirs)
+    return EpochOpening(
+        history=(),
+        timeline=timeline,
+        start=at,
+        wal=b"",
+        membership=found.membership,
+        earlier=(*found.earlier, before),
+        heirs=heirs,
+    )
 
 
 def log_after_start(found: LogState, first: LogObject) -> LogState:
@@ -106,7 +114,15 @@ def start(scope: Scope, epoch: int, begin: EpochOpening) -> Procedure[LogObject]
     reader could find it there, although a seal on a remaining store has prevented the epoch from starting.
     """
     check_step(scope.stores, scope.membership, begin.membership)
-    header = Header(ObjectKind.START, epoch, 0, scope.writer, begin.timeline, begin.start, begin.end)
+    header = Header(
+        kind=ObjectKind.START,
+        epoch=epoch,
+        slot=0,
+        writer=scope.writer,
+        timeline=begin.timeline,
+        start=begin.start,
+        end=begin.end,
+    )
     payload = encode_start(begin.history, begin.wal, begin.membership, begin.earlier, begin.heirs, window=begin.window)
     ours = scope.codec.encode(header, payload)
     view = SlotView(epoch, 0)

@@ -146,7 +146,15 @@ class FrameStream:
         age_s = self._clock.monotonic() - max(sent_at, self._created_at)
         if self._overdue is None and age_s >= LOOK_INTERVAL_S / 2:
             carrier = _OldestFrame(tcp.inode_of(self._transport.get_extra_info("socket")), size)
-            deadline = Deadline(self._peer, self._loop, self._time_out, self._timeout_s, carrier, size, age_s=age_s)
+            deadline = Deadline(
+                peer=self._peer,
+                loop=self._loop,
+                expire=self._time_out,
+                seconds=self._timeout_s,
+                carrier=carrier,
+                size=size,
+                age_s=age_s,
+            )
             self._overdue = tag, deadline
 
     def _cancel_deadline(self) -> None:

@@ -105,12 +105,21 @@ async def mark_reassigned(live: LiveRows, stage: StageTable, states: dict[int, s
     old parent, and is as before if it does.
     """
     for name, rows in stage.reassigned.items():
-        place, present = stage.changed.index(name), sorted(rows & states.keys())
-        astray: set[int] = set()
+        present = sorted(rows & states.keys())
+        astray: set[int] = set()  # the rows that do not lead to their old parent
         for query, obstacle in _screens({}, stage, stage.joined, present, _written(stage, NO_COLUMNS)):
-            astray.update(await live.session.column(query) if name in obstacle.columns else ())
-        for row, same in (await live.read(stage, present, statements.guard(stage, [name]))).items():
-            state = NEWER if not same else AS_AFTER if row in astray else AS_BEFORE
+            if name in obstacle.columns:
+                astray.update(await live.session.column(query))
+        is_unchanged = await live.read(stage, present, statements.guard(stage, [name]))
+
+        place = stage.changed.index(name)  # a row's state has one letter for each changed column
+        for row in is_unchanged:
+            if not is_unchanged[row]:
+                state = NEWER
+            elif row in astray:
+                state = AS_AFTER
+            else:
+                state = AS_BEFORE
             states[row] = states[row][:place] + state + states[row][place + 1 :]
 
 

@@ -55,7 +55,8 @@ def _arrival(stamp: Stamp, ctime_ns: int, folders: FolderTimes, ahead_us: int) -
     file later than the file's ctime says.
     """
     moves_ns = [changed for changed, modified in folders if changed != modified]
-    arrived_us, earliest_us = max([ctime_ns, *moves_ns]) // 1000 + ahead_us, stamp.since_us - _COARSE_US
+    arrived_us = max([ctime_ns, *moves_ns]) // 1000 + ahead_us
+    earliest_us = stamp.since_us - _COARSE_US
     if arrived_us < earliest_us:  # it was not there yet, so it came with a folder that has changed again, or a mount
         changes_us = (changed // 1000 + ahead_us for changed, _ in folders)
         arrived_us = min([stamp.at_us, *(each for each in changes_us if each >= earliest_us)])
@@ -215,7 +216,14 @@ class Batch:
             if first:  # its stamp is the earlier one, and a stamp must never be too high
                 change = first.change
             folders = self._times_above(change)
-            self.reads[change.path] = PathRead(change, version, previous, frozenset(reused), folders, appended)
+            self.reads[change.path] = PathRead(
+                change=change,
+                version=version,
+                previous=previous,
+                reused=frozenset(reused),
+                folders=folders,
+                appended=appended,
+            )
 
     def _is_content_of(self, version: Version, names: bytearray, rest: bytes) -> bool:
         """Decide whether a version consists of the chunks with these ``names``, followed by the bytes ``rest``."""

@@ -169,7 +169,15 @@ async def connect(
         await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
         forks = tuple((each.timeline, each.at) for each in history.switches)
         recoveries = recoveries_in(at.timeline, history_file)
-        primary = ObservedPrimary(clock, part, at.timeline, forks, at.flushed, ahead_us, recoveries)
+        primary = ObservedPrimary(
+            clock=clock,
+            part=part,
+            timeline=at.timeline,
+            forks=forks,
+            position=at.flushed,
+            ahead_us=ahead_us,
+            recoveries=recoveries,
+        )
         yield AgentStream(link, primary, dsn, at.system_id)
 
 

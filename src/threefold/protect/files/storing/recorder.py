@@ -100,7 +100,14 @@ class JournalRecorder:
         self.completeness = catalogue.summary.completeness[moment.line]
         self.last_change_ns = 0
         self.summary = catalogue.summary
-        self.gaps = GapBook(protected.name, protected.location, protected.accept, self.summary, writer.run, moment.line)
+        self.gaps = GapBook(
+            name=protected.name,
+            location=protected.location,
+            accept=protected.accept,
+            summary=self.summary,
+            run=writer.run,
+            line=moment.line,
+        )
         self._unstored = catalogue.summary.unstored.get(moment.line, ())
         self._parents = catalogue.summary.parents
         self._set = protected
