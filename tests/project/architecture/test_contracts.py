@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import grimp
@@ -131,6 +132,28 @@ def test_the_tour_names_code_that_exists() -> None:
         assert re.search(rf"(?ms)^class {owner}\b(?:(?!^class ).)*?(def |self\.){member}\b", source), (
             f"{owner}.{member}"
         )
+
+
+def test_the_critical_files_are_in_the_folders_that_the_tour_names() -> None:
+    table = (ROOT / "ARCHITECTURE.md").read_text().split("| the fault | in | the files |")[1].split("\n\n")[0]
+    rows = re.findall(r"(?m)^\|[^|]*\| (?:`(\S+)` )?\| (.*) \|$", table)
+    assert len(rows) > 15
+    named = [(folder, file) for folder, files in rows for file in re.findall(r"`(\S+\.py)`", files)]
+    top = ROOT / "src/threefold"
+    assert [file for folder, file in named if not ((top / folder / file).exists() or (top / file).exists())] == []
+
+
+def test_files_have_distinct_names() -> None:
+    """Each verb has the same two files."""
+    names = Counter(path.name for path in SOURCES if not re.search(r"/(cli|commands)/\w+/(options|run).py", str(path)))
+    assert [name for name, count in names.items() if count > 1] == ["__init__.py"]
+
+
+def test_public_classes_have_distinct_names() -> None:
+    """sftp_program.py stands alone, and runs on another machine."""
+    texts = (path.read_text() for path in SOURCES if path.name != "sftp_program.py")
+    names = Counter(name for text in texts for name in re.findall(r"(?m)^class ([A-Z]\w*)", text))
+    assert [name for name, count in names.items() if count > 1] == []
 
 
 def test_the_glossary_has_the_core_terms() -> None:

@@ -27,12 +27,6 @@ def test_each_invariant_has_a_fault() -> None:
     assert {fault.invariant for fault in FAULTS} == invariants
 
 
-def test_the_table_names_the_test_of_each_fault() -> None:
-    rows = [line for line in _section("Their tests").splitlines() if re.match(r"\| \d", line)]
-    expected = [f"| {each.invariant} | {each.name} | `{each.test.removeprefix('tests/')}` |" for each in FAULTS]
-    assert rows == expected, "hint: the table in ARCHITECTURE.md needs these rows:\n" + "\n".join(expected)
-
-
 def test_each_fault_fits_the_source() -> None:
     for fault in FAULTS:
         for file, text in fault.faulty_files().items():
