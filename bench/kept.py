@@ -37,7 +37,7 @@ def main() -> None:
         clock = ServerClock()
         with (
             tempfile.TemporaryDirectory() as folder,
-            patch("threefold.storage.sftp_program.time", clock),
+            patch("threefold.storage.stores.sftp.sftp_program.time", clock),
             Client(served_store(Path(folder))) as client,
         ):
             print(measure(client, Path(folder), clock, size, options.hours))

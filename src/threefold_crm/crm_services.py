@@ -16,7 +16,7 @@ from fastapi import FastAPI, Request
 from threefold.kernel.errors import NotFound
 from threefold.ui.web.undo.backend import RecordsBackend
 from threefold_crm.datalog.change_hub import ChangeHub
-from threefold_crm.desk.site_link import SiteLink
+from threefold_crm.emergency_desk.site_link import SiteLink
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.request_context import Row, Tx

@@ -17,7 +17,7 @@ from tests.support.sites.lost_site import machine
 from tests.support.storage.sftp_servers import openssh
 from threefold.cli.init.desk_dialog import _asked, _object_to_shared_keys
 from threefold.cli.shared.output import Output
-from threefold.features.desk.desk_health import check_mail
+from threefold.features.desk_feed.desk_health import check_mail
 from threefold.features.registered import FEATURES
 from threefold.health.status.setup_list import setup_list
 from threefold.host.init.key_reach import other_system

@@ -12,8 +12,8 @@ from tests.support.waiting import Polls, until
 from threefold.features.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.health.requirements.queries import query_primary
 from threefold.health.requirements.sessions import session_findings
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait

@@ -24,9 +24,8 @@ from tests.support.full_disk import fill
 from tests.support.storage.sftp_program import DAY_S, Client, ServerClock, served_store
 from tests.support.storage.sftp_servers import can_mount, system_program
 from tests.support.waiting import HANG_S
-from threefold.storage import sftp_program
 from threefold.storage.stores import object_version
-from threefold.storage.stores.sftp import packets
+from threefold.storage.stores.sftp import packets, sftp_program
 from threefold.storage.stores.sftp.packets import Status
 
 BOTH = {("log/1", b"small"), ("packs/1", b"a larger one")}

@@ -16,8 +16,7 @@ import pytest
 
 from tests.support.storage.sftp_program import Client, served_store
 from tests.support.waiting import HANG_S
-from threefold.storage import sftp_program
-from threefold.storage.stores.sftp import packets
+from threefold.storage.stores.sftp import packets, sftp_program
 from threefold.storage.stores.sftp.packets import PacketType, SftpReply, SftpRequest, Status, _strings
 
 STORE = "dr/probe"  # a system may have this name

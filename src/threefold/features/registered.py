@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.features.calls.calls_health import CallsHealth
-from threefold.features.desk.desk_health import DeskHealth
+from threefold.features.desk_feed.desk_health import DeskHealth
 from threefold.features.drill.drill_health import DrillHealth, measured_rates
 from threefold.features.failover.failover_health import FailoverHealth
 from threefold.features.managed_database.source_health import SourceHealth, read_copy

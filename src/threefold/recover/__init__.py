@@ -25,7 +25,7 @@ The special cases add a few files each:
   wait there, and `replay/private_replay.py` chooses its settings.
 - For `--reuse`, `reuse/old_folder.py` checks the existing database, and `reuse/replacement.py` replaces it.
 - On another machine, `machine/machine_check.py` compares the machine with the old server, `machine/sort_changes.py`
-  decides which collations differ, and `replay/indexes.py` rebuilds their indexes.
+  decides which collations differ, and `machine/indexes.py` rebuilds their indexes.
 
 The other packages and files serve the time before a recovery, or stand in for one:
 

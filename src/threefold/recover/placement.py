@@ -19,6 +19,7 @@ from threefold.recover.conf_overrides import HISTORY_MARKS
 from threefold.recover.files.files_moment import moment_of
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, SavedVerdict, editing_marker, read_marker
+from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.machine.sort_history import later_machines
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Immediate, Latest, Position, Time
@@ -28,7 +29,6 @@ from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.replay.completion import Replay, end_at_target, prepare_early_replay, prepare_replay
-from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.open_server import RestOfLog
 from threefold.recover.replay.overlap import StartOver
 from threefold.recover.replay.private_replay import sync_data_folder

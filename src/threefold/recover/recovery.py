@@ -24,6 +24,7 @@ from threefold.postgres.server.process import Server
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.machine.first_checks import check_first, inaccessible_parent
+from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.placement import Placement
 from threefold.recover.plan.recovery_log import LogOpener, only_store, open_quorum_log
 from threefold.recover.plan.targets import Pinned
@@ -32,7 +33,6 @@ from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.verdict import Verdict, verdict_of
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.replay.completion import Replay, unlock
-from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.open_server import Opening
 from threefold.recover.replay.overlap import StartOver
 from threefold.recover.replay.private_replay import NO_OUTBOUND

@@ -10,12 +10,12 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.server.process import Server
 from threefold.protect.primary.cluster_manager import Tool
+from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.plan.log_histories import WantedHistory
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Target
 from threefold.recover.point.protected_server import ProtectedServer
 from threefold.recover.point.verdict import Verdict
-from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.start_server import Promoted
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
 from threefold.storage.files.choice import Moment
@@ -76,7 +76,7 @@ class RecoveryRequest:
     production: bool = False
     isolated: bool = False
     drill: bool = False
-    # Open the database even without an extension, or with indexes that cannot be rebuilt (replay/indexes.py).
+    # Open the database even without an extension, or with indexes that cannot be rebuilt (machine/indexes.py).
     open_anyway: bool = False
     for_other_machine: bool = False  # without ``start``: this machine's programs are neither checked nor used
     # A check that is called after the restore, and again before a client can reach the server. If it raises an error,

@@ -31,7 +31,6 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.protocols import desk_protocol
-from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import edge_context, headers, idempotency, read_only_state, user_sessions
 from threefold_crm.edge.deferrable import deferrable, max_bytes
 from threefold_crm.edge.edge_components import Edge
@@ -40,6 +39,7 @@ from threefold_crm.edge.headers import RequestHeaders
 from threefold_crm.edge.problems import problem_of
 from threefold_crm.edge.request_body import RequestBody, max_body_bytes
 from threefold_crm.edge.running_requests import RunningRequest
+from threefold_crm.emergency_desk.issues import REPORT_PATH
 from threefold_crm.model.crm_errors import Forbidden
 
 PUBLIC: Final = frozenset(

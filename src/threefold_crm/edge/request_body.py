@@ -14,9 +14,9 @@ from typing import Final
 from starlette.types import Message, Receive
 
 from threefold.kernel.protocols.desk_protocol import HEARTBEAT_PATH
-from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge.edge_errors import TooLarge
 from threefold_crm.edge.headers import RequestHeaders
+from threefold_crm.emergency_desk.issues import REPORT_PATH
 
 _MAX_CONNECT_BYTES: Final = 64 * 1024
 _MAX_BYTES: Final = 2**20

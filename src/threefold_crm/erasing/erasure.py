@@ -35,7 +35,7 @@ from threefold_crm.request_context import RecordChange, Row, Tx
 from threefold_crm.sql.crm_database import Database
 
 NAME: Final = "Erased person"
-CLEARED_NAME: Final = "Removed by the feed"  # of an emergency desk (desk/clearing.py)
+CLEARED_NAME: Final = "Removed by the feed"  # of an emergency desk (emergency_desk/clearing.py)
 TEXT: Final = other_records.TEXT
 
 _ERASED: Final = b"erased@invalid.example"

@@ -94,7 +94,7 @@ _OPT_OUT_ENDED: Final = """EXISTS (
         SELECT o.id UNION
         SELECT (SELECT kept_id FROM crm.merges WHERE dropped_id = kept.id AND undone_at IS NULL LIMIT 1) FROM kept)
     SELECT FROM kept WHERE NOT (SELECT k.do_not_contact FROM crm.contacts k WHERE k.id = kept.id))"""
-# Of a customer who is gone, an emergency desk keeps only the hash of the address (desk/clearing.py).
+# Of a customer who is gone, an emergency desk keeps only the hash of the address (emergency_desk/clearing.py).
 _OPTED_OUT_AND_GONE: Final = """EXISTS (SELECT FROM crm.desk_customers WHERE is_gone) AND NOT crm.is_fed(c.id)
     AND crm.desk_hash(lower(c.email)) IN (
         SELECT address_hash FROM crm.desk_customers k WHERE is_gone AND (

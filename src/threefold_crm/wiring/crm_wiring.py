@@ -25,13 +25,13 @@ from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation
 from threefold_crm.crm_services import Services
 from threefold_crm.datalog.change_hub import ChangeHub
-from threefold_crm.desk.site_link import LinkDeps, SiteLink
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.crm_app import AppDeps, Pages, create_app, edge_migrations
 from threefold_crm.edge.crm_metrics import MeasuredApp
 from threefold_crm.edge.read_only_state import ReadOnlyState
 from threefold_crm.edge.serving_tasks import BackgroundTask
 from threefold_crm.edge.site_status import SiteInfo
+from threefold_crm.emergency_desk.site_link import LinkDeps, SiteLink
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.exchange import import_files, imports

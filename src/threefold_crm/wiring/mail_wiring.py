@@ -11,9 +11,9 @@ from threefold.kernel.protocols.oauth import Tokens
 from threefold.settings.oauth_secrets import credentials_of
 from threefold.settings.sections.crm_sections import host_and_port
 from threefold.settings.sections.sections import CrmSettings
-from threefold_crm.desk.issues import REPORT_PATH
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.serving_tasks import BackgroundTask
+from threefold_crm.emergency_desk.issues import REPORT_PATH
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.mail_in.mailbox import Mailbox, MailboxReader
 from threefold_crm.mail_out.compose import Identity

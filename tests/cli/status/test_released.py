@@ -12,8 +12,8 @@ from threefold.cli.status import summary
 from threefold.cli.status.released import with_release_as_cause
 from threefold.health.rules.judgement import Core, Setup, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen
-from threefold.host.init import primary_steps
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup import primary_steps
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.primary.commit_wait import PrimaryState, problems
 from threefold.settings.sections.sections import load

@@ -10,7 +10,7 @@ import pytest
 from tools.manual.findings import default_checks
 
 from threefold.features.calls import calls_health
-from threefold.features.desk import desk_health
+from threefold.features.desk_feed import desk_health
 from threefold.features.drill import drill_health
 from threefold.health.checks import (
     access_rules,

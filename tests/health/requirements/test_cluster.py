@@ -11,8 +11,8 @@ from tests.support.waiting import until
 from threefold.health.requirements.cluster_rules import judge_cluster, login_remedy, with_catch_up
 from threefold.health.requirements.nodes import manager_at
 from threefold.health.requirements.queries import judge, query_primary
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.finding import Severity

@@ -13,8 +13,8 @@ from tests.support.waiting import until
 from threefold.cli.shared.existing_database import after_stop
 from threefold.cli.shared.options import KeyOptions
 from threefold.host.init.create import create_home, random_ports
-from threefold.host.init.existing_primary import ExistingPrimary
-from threefold.host.init.primary_steps import CommitSettings
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.primary_steps import CommitSettings
 from threefold.host.up import stack as stack_module
 from threefold.host.up.file_agents import local_agents
 from threefold.host.up.flow import start_agents

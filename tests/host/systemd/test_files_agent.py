@@ -16,8 +16,8 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster, small_d
 from tests.support.service.command import threefold, write_secret
 from tests.support.service.manager import load_unit
 from tests.support.waiting import until
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import configured_primary
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import configured_primary
 from threefold.kernel.clock import SystemClock
 from threefold.settings.home import Home
 

@@ -36,7 +36,7 @@ def other_files_with(pattern: str) -> set[str]:
     source = ROOT / "src"
     found = {str(file.relative_to(source)) for file in source.rglob("*.py") if re.search(pattern, file.read_text())}
     # sftp_program.py stands alone, and runs on another machine.
-    return found - {"threefold/kernel/process/child_process.py", "threefold/storage/sftp_program.py"}
+    return found - {"threefold/kernel/process/child_process.py", "threefold/storage/stores/sftp/sftp_program.py"}
 
 
 def test_only_python_command_and_the_systemd_units_name_the_interpreter() -> None:

@@ -9,10 +9,10 @@ from datetime import UTC, datetime
 from functools import partial
 
 from tests.support.crm.database import Crm, crm
-from threefold.features.desk.feed_queries import Queries, read_feed
+from threefold.features.desk_feed.feed_queries import Queries, read_feed
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
-from threefold_crm.desk.site_link import LinkDeps, SiteLink
+from threefold_crm.emergency_desk.site_link import LinkDeps, SiteLink
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.permissions import SYSTEM

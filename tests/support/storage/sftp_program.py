@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any, Self
 
 from tests.support.waiting import HANG_S
-from threefold.storage.sftp_program import HOUR, Kept, Session, Tree, take_requests
 from threefold.storage.stores.sftp import packets
 from threefold.storage.stores.sftp.packets import SftpReply, SftpRequest, Status
+from threefold.storage.stores.sftp.sftp_program import HOUR, Kept, Session, Tree, take_requests
 
 DAY_S = 24 * 3600
 

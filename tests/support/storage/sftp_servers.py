@@ -31,8 +31,8 @@ from tests.support.processes import has_ended
 from tests.support.storage import sftp_filter
 from tests.support.storage.products import Missing
 from tests.support.waiting import Polls, TimedOut
-from threefold.storage import sftp_program
 from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.sftp import sftp_program
 
 _OWN_UID = 61234
 

@@ -32,7 +32,7 @@ from threefold.host.systemd.units import Runtime
 from threefold.postgres.server.process import Server
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import to_text, with_store
-from threefold.storage.sftp_program import Kept, Tree
+from threefold.storage.stores.sftp.sftp_program import Kept, Tree
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]

@@ -15,11 +15,11 @@ from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.shared.common import naming_stopped_stores
 from threefold.cli.shared.existing_database import administrator
 from threefold.features.crm_plugin import installed_crm
-from threefold.features.desk.desk_client import DeskClient, connected_desk, desk_client, heartbeat_of
-from threefold.features.desk.feed_queries import Feed, Queries, check_query, choose_queries, read_feed
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary, active_primary
+from threefold.features.desk_feed.desk_client import DeskClient, connected_desk, desk_client, heartbeat_of
+from threefold.features.desk_feed.feed_queries import Feed, Queries, check_query, choose_queries, read_feed
 from threefold.host.init.settings_change import set_desk
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary, active_primary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.words import exact_duration

@@ -15,9 +15,9 @@ from threefold.cli.down.options import DownOptions
 from threefold.cli.shared import existing_database as database
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.protect_again import note_services
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.init.known_systems import note_released
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.systemd.unit_folder import units_of
 from threefold.host.up.leaving import primary_to_release, release_wait, released_by_manager, remove_services
 from threefold.host.up.restarts import RestartCallbacks

@@ -126,6 +126,6 @@ def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
             stop_guard(home.settings)  # that of a killed `up`: its PostgreSQL has stopped
         return {}, []
     from threefold.cli.shared import existing_database as database  # noqa: PLC0415
-    from threefold.host.init.existing_primary import configured_primary  # noqa: PLC0415
+    from threefold.host.postgres_setup.existing_primary import configured_primary  # noqa: PLC0415
 
     return execute(database.after_stop(home, configured_primary(home)), output)

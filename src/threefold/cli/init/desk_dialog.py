@@ -20,7 +20,7 @@ from threefold.cli.init.store_report import require_passed
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.features.crm_plugin import required_crm
-from threefold.features.desk.desk_client import notice_test
+from threefold.features.desk_feed.desk_client import notice_test
 from threefold.health.alerts.channel_kinds import AlertValues
 from threefold.health.alerts.channels import failure_of
 from threefold.host.init.create import Ports, checked_passphrase, default_ports, ports_with, refuse_unless_new

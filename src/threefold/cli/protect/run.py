@@ -12,7 +12,7 @@ from pathlib import Path
 from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.serve_systems import MonitoredWork, serve_systems
 from threefold.features.cost.price_table import terms_of
-from threefold.features.desk.desk_feeder import DeskFeeder
+from threefold.features.desk_feed.desk_feeder import DeskFeeder
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.failover.failover_checks import overdue_of
 from threefold.features.patroni.store_source import serve_catch_up

@@ -18,8 +18,8 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import system_files
 from threefold.cli.shared.invocation import use_settings
 from threefold.cli.shared.output import Output
-from threefold.host.init.existing_primary import configured_primary
 from threefold.host.init.known_systems import note_in_use
+from threefold.host.postgres_setup.existing_primary import configured_primary
 from threefold.host.process_table import ProcessRole
 from threefold.host.systemd import install
 from threefold.host.systemd.account import run_threefold

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Final
 
 from threefold.cli.shared.find_settings import system_files
-from threefold.host.init.existing_primary import active_primary, configured_primary
 from threefold.host.init.known_systems import noted_systems, was_released
-from threefold.host.init.primary_steps import released_names
+from threefold.host.postgres_setup.existing_primary import active_primary, configured_primary
+from threefold.host.postgres_setup.primary_steps import released_names
 from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.account import find_account
 from threefold.host.systemd.package_use import other_units, package_processes, package_units

@@ -15,8 +15,8 @@ from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import protect_again
 from threefold.cli.shared.stop_commands import commands_after_stop
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary, configured_primary
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary, configured_primary
 from threefold.host.up.supervised_child import accepts_connections
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError

@@ -25,7 +25,7 @@ from threefold.cli.up.stopped import stop_report
 from threefold.features.registered import FEATURES
 from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
 from threefold.host.up.existing_steps import ExistingPrimaryState, ExistingPrimarySteps, create_lost_store

@@ -24,7 +24,7 @@ from threefold.health.status.json_form import status_json
 from threefold.health.status.setup_list import has_connected_site
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.up.existing_steps import ExistingPrimaryState, LastStep, recovery_steps
 from threefold.host.up.job_schedule import shown
 from threefold.host.up.own_steps import OwnPrimaryState

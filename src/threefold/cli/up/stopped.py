@@ -14,7 +14,7 @@ from typing import Any
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.existing_database import after_stop
 from threefold.cli.shared.output import Output
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.json_value import json_value
 from threefold.protect.guard.guard_wiring import is_known_not_production

@@ -18,7 +18,7 @@ from threefold.features.failover.upgrade_hold import UpgradeHold
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.protect.sites.switch_steps import Active, StepKind, Switch
-from threefold.recover.replay.indexes import NotOpened
+from threefold.recover.machine.indexes import NotOpened
 from threefold.storage.quorum.recovery_reader import read_extent
 
 _ACT_INTERVAL_S: Final = 0.2

@@ -32,12 +32,12 @@ from threefold.protect.snapshot.database_needs import DATABASES, listed_needs
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import MachineComparison, read_marker
 from threefold.recover.folder.reservation import is_reserved
+from threefold.recover.machine.indexes import IndexRebuild, NotOpened
 from threefold.recover.machine.lacks import LACKS, LackEffect, lacks
 from threefold.recover.machine.machine_check import MachineCheck
 from threefold.recover.machine.needs import locales_in_use
 from threefold.recover.machine.offer import inspect_offer
 from threefold.recover.machine.sort_history import with_unknown_order
-from threefold.recover.replay.indexes import IndexRebuild, NotOpened
 from threefold.recover.replay.open_server import reserved
 from threefold.recover.replay.private_replay import privately
 from threefold.storage.quorum.log_parts import timeline_of

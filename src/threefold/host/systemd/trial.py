@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.systemd.system_settings import load_variables
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM

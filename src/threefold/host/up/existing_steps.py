@@ -23,12 +23,17 @@ from threefold.health.checks.subjects import OF_A_STORE, OF_A_SWITCH
 from threefold.health.requirements.cluster_rules import SLOT
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import SystemStatus
-from threefold.host.init import primary_steps
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary, RoleAccess, active_primary, configured_primary
 from threefold.host.init.from_stores import successor
 from threefold.host.init.from_stores.first_login import first_login
-from threefold.host.init.primary_steps import Rights, role_statements, setting_statements, wait_settings
+from threefold.host.postgres_setup import primary_steps
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import (
+    ExistingPrimary,
+    RoleAccess,
+    active_primary,
+    configured_primary,
+)
+from threefold.host.postgres_setup.primary_steps import Rights, role_statements, setting_statements, wait_settings
 from threefold.host.systemd.folder_services import user_for
 from threefold.host.up.flow import (
     UpDialogue,

@@ -6,9 +6,9 @@ import subprocess
 from contextlib import suppress
 from typing import Final
 
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary, active_primary, configured_primary
-from threefold.host.init.primary_steps import release_refusal, released_names
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary, active_primary, configured_primary
+from threefold.host.postgres_setup.primary_steps import release_refusal, released_names
 from threefold.host.systemd.sudo import as_root
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.host.up.restarts import RestartCallbacks

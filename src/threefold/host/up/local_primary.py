@@ -18,7 +18,7 @@ import psycopg
 from psycopg import sql
 from psycopg.conninfo import make_conninfo
 
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.host.up.supervised_child import accepts_connections
 from threefold.kernel import local_files

@@ -22,7 +22,7 @@ import psycopg
 from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import SystemStatus
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.notify import notify_ready
 from threefold.host.up.flow import (

@@ -3,7 +3,7 @@
 The commands can be pasted into any POSIX shell.
 
 The script replays the WAL, and rebuilds indexes if the machine sorts differently. It does with a shell and PostgreSQL
-alone what recover/replay/indexes.py does, with the same SQL. Its rule is simpler: another digest or another version of
+alone what recover/machine/indexes.py does, with the same SQL. Its rule is simpler: another digest or another version of
 a collation rebuilds all indexes that may depend on it.
 """
 # ruff: noqa: S608 - the inserted text is our own SQL, or quoted

@@ -1,7 +1,7 @@
 """Checks whether this machine can run a recovered server correctly.
 
 Every way to restore a database uses this check before it fetches data: `recover`, a drill, the past copy, the standby,
-and the methods for Patroni. The check says whether indexes may be wrong here; replay/indexes.py rebuilds them.
+and the methods for Patroni. The check says whether indexes may be wrong here; indexes.py rebuilds them.
 
 The sort order is measured in an empty cluster that exists for about a second. PostgreSQL itself has to answer: it may
 use other libraries than this process does, and has its own rules for ties.
@@ -296,7 +296,7 @@ class RecoveryMachine:
             self._note(_UNCHECKED)
 
     async def needs_inspection(self, *, log_adds_needs: bool) -> bool:
-        """Decide whether the replayed databases must be checked before they are opened (replay/indexes.py).
+        """Decide whether the replayed databases must be checked before they are opened (indexes.py).
 
         ``log_adds_needs`` says that the log may add needs that no record shows, for example with a new database.
         """

@@ -24,11 +24,11 @@ from threefold.postgres.server.process import Server
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import editing_marker
 from threefold.recover.folder.reservation import end_reservation, reserve
+from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
 from threefold.recover.postgresql_conf import effective
 from threefold.recover.replay.completion import Replay, unlock
-from threefold.recover.replay.indexes import IndexRebuild
 from threefold.recover.replay.overlap import ASK, StartOver, replay_while_fetching
 from threefold.recover.replay.private_replay import (
     LONG_LOG_BYTES,

@@ -10,7 +10,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import StreamingResponse
 
 from threefold_crm.crm_services import desk_of
-from threefold_crm.desk import clearing, issues
+from threefold_crm.emergency_desk import clearing, issues
 from threefold_crm.model import permissions
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff

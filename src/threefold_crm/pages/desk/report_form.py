@@ -15,7 +15,7 @@ from fastapi.responses import HTMLResponse
 
 from threefold.kernel.errors import Unavailable
 from threefold_crm.crm_services import desk_of, edge_services_of, services_of
-from threefold_crm.desk import issues
+from threefold_crm.emergency_desk import issues
 from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.field_validation import parse_text
 from threefold_crm.model.permissions import SYSTEM

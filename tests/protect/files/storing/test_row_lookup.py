@@ -12,8 +12,8 @@ from tests.support.storage.files import keeping, memory_set, write_files
 from threefold.health.checks.coverage import survey
 from threefold.health.facts.fact_cache import FactCache
 from threefold.health.status.status_checks import read_applications
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait

@@ -18,10 +18,10 @@ from tests.support import conda
 from tests.support.storage.sftp_servers import SftpServer, can_mount
 from tests.support.waiting import HANG_S, Polls, until
 from threefold.kernel.clock import SystemClock
-from threefold.storage import sftp_program
 from threefold.storage.stores.confirm import Stored
 from threefold.storage.stores.object_version import version_as_of
 from threefold.storage.stores.reserve import create_from_reserve, keep_reserves
+from threefold.storage.stores.sftp import sftp_program
 from threefold.storage.stores.sftp.admin import declare_empty
 from threefold.storage.stores.sftp.kept import KeptVersions, keeping_of_server
 from threefold.storage.stores.store import CreateResult, Full, Unknown, list_keys

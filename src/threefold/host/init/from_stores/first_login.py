@@ -7,9 +7,9 @@ from contextlib import suppress
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary, RoleAccess
 from threefold.host.init.from_stores.successor import ROLE_PASSWORD, change_dsn, follows_attack, is_recovered
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary, RoleAccess
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.protect.components import primary_of
 from threefold.protect.primary.active_site import APPLICATION_NAME

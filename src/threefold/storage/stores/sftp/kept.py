@@ -1,4 +1,4 @@
-"""Asks a server with threefold-sftp (storage/sftp_program.py) what it keeps, and reads the versions of its objects."""
+"""Asks a server with threefold-sftp (sftp_program.py) what it keeps, and reads the versions of its objects."""
 
 from __future__ import annotations
 

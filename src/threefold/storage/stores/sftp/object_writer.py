@@ -8,7 +8,7 @@ The second step waits for the replies of the first, or a full disk would publish
 is in the folder, no other client can remove that folder as empty, so the opened folders are those that get the name.
 All of them are synced each time, and also before "exists": the client that made one may have died before its own sync.
 
-threefold-sftp (storage/sftp_program.py) takes these steps itself for a small object, in one round trip.
+threefold-sftp (sftp_program.py) takes these steps itself for a small object, in one round trip.
 
 Some temporary files are opened ahead, which saves a create one round trip. They are created beside the marker, so none
 can be created on a disk that lacks the marker's folder.

@@ -1,7 +1,7 @@
 """Encodes the requests of SFTP version 3 and decodes its replies. Pure.
 
 The formats are those of draft-ietf-secsh-filexfer-02, and for the extensions those of OpenSSH's file PROTOCOL and of
-storage/sftp_program.py. A reply that is too short raises `struct.error`.
+sftp_program.py. A reply that is too short raises `struct.error`.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ from types import SimpleNamespace
 import pytest
 
 from tests.support.ports import free_port
-from threefold.features.desk.desk_client import DeskClient
-from threefold.features.desk.desk_health import check_desk
+from threefold.features.desk_feed.desk_client import DeskClient
+from threefold.features.desk_feed.desk_health import check_desk
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.settings.sections.desk_section import DeskSection

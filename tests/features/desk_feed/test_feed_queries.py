@@ -10,7 +10,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.postgres.cluster import Cluster, cluster
-from threefold.features.desk.feed_queries import Feed, Queries, check_query, choose_queries, read_feed
+from threefold.features.desk_feed.feed_queries import Feed, Queries, check_query, choose_queries, read_feed
 from threefold.kernel.errors import BadInput
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -8,10 +8,10 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.waiting import HANG_S
-from threefold.host.init.administrator import Administrator
 from threefold.host.init.dialogue import Dialogue
-from threefold.host.init.existing_primary import ExistingPrimary
 from threefold.host.init.for_database.database_login import login_of
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from threefold.host.init.primary_steps import CommitSettings, released_names, wait_settings
+from threefold.host.postgres_setup.primary_steps import CommitSettings, released_names, wait_settings
 from threefold.kernel.errors import Refused
 
 AGENT = ["threefold_files"]

@@ -25,7 +25,7 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.output.words import moment
 from threefold.kernel.parsing.json_records import load_record
 from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat
-from threefold_crm.desk import clearing, customer_feed
+from threefold_crm.emergency_desk import clearing, customer_feed
 from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.incidents import incident_rows

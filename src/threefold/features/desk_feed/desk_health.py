@@ -69,7 +69,7 @@ async def check_desk(context: Context) -> list[Finding]:
         return list(_at_desk(_own_state(settings), url, context.parts.clock.now()))
     if settings.desk.url is None:
         return []
-    from threefold.features.desk.desk_client import connected_desk  # noqa: PLC0415 - only with a desk
+    from threefold.features.desk_feed.desk_client import connected_desk  # noqa: PLC0415 - only with a desk
 
     client = connected_desk(settings)
     try:
@@ -83,7 +83,7 @@ async def check_mail(context: Context) -> list[Finding]:
     """Return a finding if a desk could not send a notice. It sends none for years, so nothing else would show that."""
     if not context.settings.desk.here:
         return []
-    from threefold.features.desk.desk_client import notice_test  # noqa: PLC0415 - only at a desk
+    from threefold.features.desk_feed.desk_client import notice_test  # noqa: PLC0415 - only at a desk
     from threefold.health.checks.receivers import lasting_failure  # noqa: PLC0415
 
     test = notice_test(context.settings)

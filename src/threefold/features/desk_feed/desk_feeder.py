@@ -12,7 +12,7 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
-from threefold.features.desk.desk_client import connected_desk, heartbeat_of
+from threefold.features.desk_feed.desk_client import connected_desk, heartbeat_of
 from threefold.health.checks.settings_file import SettingsFile
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError

@@ -12,12 +12,12 @@ import pytest
 from tests.support.crm.desk import SITE, Desk
 from tests.support.crm.outreach import loops, outreach_desk
 from tests.support.crm.smtp_server import smtp_server
-from threefold.features.desk.feed_queries import choose_queries, read_feed
+from threefold.features.desk_feed.feed_queries import choose_queries, read_feed
 from threefold.kernel.errors import BadInput
 from threefold.kernel.protocols.desk_protocol import FeedResult
 from threefold_crm.datalog import hash_chains
-from threefold_crm.desk.customer_feed import is_many
 from threefold_crm.edge.serving_tasks import running_tasks
+from threefold_crm.emergency_desk.customer_feed import is_many
 from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.record_types import RECORD_TYPES

@@ -16,8 +16,8 @@ import psutil
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.health.requirements.nodes import manager_in
-from threefold.host.init import primary_steps
-from threefold.host.init.primary_steps import CommitSettings, Rights
+from threefold.host.postgres_setup import primary_steps
+from threefold.host.postgres_setup.primary_steps import CommitSettings, Rights
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import in_image

@@ -21,8 +21,8 @@ import psycopg
 from psycopg import pq
 from psycopg.rows import dict_row
 
-from threefold.features.desk import rows
-from threefold.features.desk.rows import Record, wrong_query
+from threefold.features.desk_feed import rows
+from threefold.features.desk_feed.rows import Record, wrong_query
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import first_line, size

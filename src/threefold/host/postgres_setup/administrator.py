@@ -25,9 +25,9 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 
-from threefold.host.init import primary_steps
-from threefold.host.init.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
-from threefold.host.init.primary_steps import (
+from threefold.host.postgres_setup import primary_steps
+from threefold.host.postgres_setup.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
+from threefold.host.postgres_setup.primary_steps import (
     CommitSettings,
     Rights,
     release_refusal,

@@ -13,8 +13,8 @@ import pytest
 from tests.support.crm.desk import SITE, Desk
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.protocols.desk_protocol import SendingSite, SiteHeartbeat
-from threefold_crm.desk import issues
-from threefold_crm.desk.site_link import SiteLink
+from threefold_crm.emergency_desk import issues
+from threefold_crm.emergency_desk.site_link import SiteLink
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.incidents.incidents import open_by_hand
 

@@ -7,9 +7,9 @@ import pytest
 
 from tests.support.postgres.cluster import BOTH, PASSWORD, SUPERUSER, cluster
 from tests.support.waiting import until
-from threefold.host.init.administrator import Administrator
-from threefold.host.init.existing_primary import ExistingPrimary
-from threefold.host.init.primary_steps import SlotRoom, free_bytes
+from threefold.host.postgres_setup.administrator import Administrator
+from threefold.host.postgres_setup.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.primary_steps import SlotRoom, free_bytes
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 
