@@ -54,7 +54,7 @@ DOCUMENTS: dict[str, Any] = {
     ),
 }
 ENCODE: dict[str, Callable[[Any], bytes]] = {
-    "beacons/leader": lambda status: leader_beacon.encode(status, KEYRING, NONCE),
+    "beacons/leader": lambda status: leader_beacon.BEACON.encode(status, KEYRING, NONCE),
     "beacons/agent-office": lambda status: agent_beacon.beacon_of("office").encode(status, KEYRING, NONCE),
     "beacons/sentinel-third": lambda report: SENTINEL.encode(report, KEYRING, NONCE),
     "beacons/traffic-protect": lambda record: counts_beacon("protect").encode(record, KEYRING, NONCE),
@@ -66,7 +66,7 @@ ENCODE: dict[str, Callable[[Any], bytes]] = {
     "prune/a.run-now": lambda mark: delete_intents.encode(mark, KEYRING, NONCE),
 }
 DECODE: dict[str, Callable[[bytes], Any]] = {
-    "beacons/leader": lambda body: leader_beacon.decode(body, KEYRING),
+    "beacons/leader": lambda body: leader_beacon.BEACON.decode(body, KEYRING),
     "beacons/agent-office": lambda body: agent_beacon.beacon_of("office").decode(body, KEYRING),
     "beacons/sentinel-third": lambda body: SENTINEL.decode(body, KEYRING),
     "beacons/traffic-protect": lambda body: counts_beacon("protect").decode(body, KEYRING),

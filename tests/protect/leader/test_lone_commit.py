@@ -29,11 +29,11 @@ from threefold.protect.leader.stream import Durability
 from threefold.protect.primary.active_site import ActiveSite, PrimaryAddress
 from threefold.protect.primary.commit_wait import CommitReport
 from threefold.protect.reports.leader_beacon import (
+    BEACON,
     IDLE_PERIOD_S,
     LEADER,
     WAKE_POLL_S,
     LeaderStatus,
-    decode,
     write_leader,
 )
 from threefold.protect.reports.wake_up import request_wake_up
@@ -113,7 +113,7 @@ class _System:
 
     @property
     def beacon(self) -> LeaderStatus:
-        return decode(self.stores["S1"].objects[LEADER], _KEYRING)
+        return BEACON.decode(self.stores["S1"].objects[LEADER], _KEYRING)
 
 
 async def _forever(*_: object) -> None:

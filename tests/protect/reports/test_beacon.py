@@ -8,7 +8,7 @@ from dataclasses import replace
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
-from threefold.protect.reports.leader_beacon import LEADER, LeaderStatus, StoreLine, decode, encode
+from threefold.protect.reports.leader_beacon import BEACON, LEADER, LeaderStatus, StoreLine
 from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.wait_history import History
 
@@ -35,9 +35,9 @@ def _plain(body: bytes) -> dict[str, object]:
 
 
 def test_a_beacon_without_new_data_has_the_fields_of_the_first_version() -> None:
-    old = decode(_sealed(FIRST_VERSION), KEYRING)
+    old = BEACON.decode(_sealed(FIRST_VERSION), KEYRING)
     assert (old.settled, old.puts_per_store, old.commits, old.voters) == (Lsn(0x10), {"S1": 4}, None, None)
-    again = _plain(encode(old, KEYRING, bytes(NONCE_BYTES)))
+    again = _plain(BEACON.encode(old, KEYRING, bytes(NONCE_BYTES)))
     assert set(again) == set(FIRST_VERSION)
     assert set(again["stores"][0]) == set(FIRST_VERSION["stores"][0])
 
@@ -55,24 +55,24 @@ def test_newer_fields_are_encoded_and_decoded() -> None:
         stores=(StoreLine("S1", "voting", 0, 0, 0.0, 0.0, ""),), puts_per_store={"S1": 4}, commits=report,
         accepted_s={"S1": 0.2}, voters=("S1",), history=History().with_sample(1e9, 0.002, 0.0),
     )  # fmt: skip
-    assert decode(encode(status, KEYRING, bytes(NONCE_BYTES)), KEYRING) == status
+    assert BEACON.decode(BEACON.encode(status, KEYRING, bytes(NONCE_BYTES)), KEYRING) == status
 
 
 def test_a_full_line_and_bundles_add_no_field_that_the_first_version_rejects() -> None:
-    status = replace(decode(_sealed(FIRST_VERSION), KEYRING), line=LineReport(5, 6), bundled="S1")
-    body = encode(status, KEYRING, bytes(NONCE_BYTES))
+    status = replace(BEACON.decode(_sealed(FIRST_VERSION), KEYRING), line=LineReport(5, 6), bundled="S1")
+    body = BEACON.encode(status, KEYRING, bytes(NONCE_BYTES))
     assert set(_plain(body)) == set(FIRST_VERSION)
-    assert decode(body, KEYRING) == status
+    assert BEACON.decode(body, KEYRING) == status
 
 
 def test_the_first_version_sees_a_new_part_as_another_timeline() -> None:
     """It would assign its snapshots to the first part. The other timeline makes it refuse them."""
-    status = replace(decode(_sealed(FIRST_VERSION), KEYRING), part=1)
-    body = encode(status, KEYRING, bytes(NONCE_BYTES))
+    status = replace(BEACON.decode(_sealed(FIRST_VERSION), KEYRING), part=1)
+    body = BEACON.encode(status, KEYRING, bytes(NONCE_BYTES))
     assert _plain(body)["timeline"] != status.timeline
-    assert decode(body, KEYRING) == status
+    assert BEACON.decode(body, KEYRING) == status
 
 
 def test_fields_of_a_later_version_are_ignored() -> None:
     later = FIRST_VERSION | {"colour": "blue"}
-    assert decode(_sealed(later), KEYRING).epoch == 3
+    assert BEACON.decode(_sealed(later), KEYRING).epoch == 3

@@ -98,5 +98,5 @@ def test_the_beacon_of_a_barred_server_says_why_commits_wait(is_earlier_release:
         barred=None if is_earlier_release else error.finding,
     )
     keyring = Keyring(bytes(32))
-    read = leader_beacon.decode(leader_beacon.encode(status, keyring, bytes(NONCE_BYTES)), keyring)
+    read = leader_beacon.BEACON.decode(leader_beacon.BEACON.encode(status, keyring, bytes(NONCE_BYTES)), keyring)
     assert _facts(read.barred) == _facts(error.finding)

@@ -14,7 +14,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.parsing.json_records import reader_of
-from threefold.storage.stores.beacons import Beacon, BeaconAnswers, Certainty, list_beacons
+from threefold.storage.stores.beacons import Beacon, BeaconCopies, Certainty, list_beacons
 from threefold.storage.stores.store import ABSENT, Gone, Unknown, Unreadable
 
 
@@ -47,7 +47,7 @@ class SlowStore(MemoryStore):
         return await super().read(key, start=start, length=length)
 
 
-def copies_of(letters: str, certainty: Certainty) -> BeaconAnswers[Beat]:
+def copies_of(letters: str, certainty: Certainty) -> BeaconCopies[Beat]:
     answers = {f"S{place}": ANSWERS[letter] for place, letter in enumerate(letters) if letter != "-"}
     return replace(BEACON, certainty=certainty).copies_in(answers, KEYRING, len(letters))
 

@@ -7,48 +7,38 @@ again. It depends on timing, and is granted when no store answers. Its failure r
 from __future__ import annotations
 
 import os
-from dataclasses import asdict
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import psutil
 
 from threefold.health.alerts.fault_log import FaultEntry, entry_from
 from threefold.health.facts.store_access import StoreAccess
-from threefold.kernel.crypto.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.machine.machine_id import this_machine
-from threefold.kernel.majority import QUORUM
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon
 
-_LOG_KEY: Final = "beacons/faults"
-_LOCK_KEY: Final = "beacons/faults-sender"
 _FORMAT: Final = DocumentFormat("faults", compressed=True)
-_LOG_TIMEOUT_S: Final = 3.0
+_LOG: Final[Beacon[list[FaultEntry]]] = Beacon(
+    "beacons/faults",
+    _FORMAT,
+    lambda record: [entry_from(each) for each in record["entries"]],
+    to_stored=lambda entries: {"entries": entries},
+    order=len,  # the copies are merged, so none is the newest
+    timeout_s=3.0,
+)
 _LOCK_WAIT_S: Final = 2.5  # the read and the write of the lock each have a timeout of one second
 _LOCK_EXPIRY_S: Final = 60.0
 
 
 async def read_entries(access: StoreAccess) -> tuple[list[FaultEntry], bool]:
     """The entries of all copies, and whether two stores answered."""
-    copies = await read_beacon(
-        access.stores, _LOG_KEY, lambda body: _FORMAT.open(body, _LOG_KEY, access.keyring, _entries), _LOG_TIMEOUT_S
-    )
-    answers = len(copies.by_store) + copies.absent + len(copies.unknown_keys)
-    return [entry for copy in copies.by_store.values() for entry in copy], answers >= QUORUM
+    copies = await _LOG.read(access.stores, access.keyring)
+    return [entry for copy in copies.by_store.values() for entry in copy], copies.is_known
 
 
 async def write_entries(access: StoreAccess, entries: list[FaultEntry]) -> bool:
     """Returns whether two stores accepted them."""
-    body = _seal(access, {"entries": [asdict(each) for each in entries]}, _LOG_KEY)
-    answers = await write_beacon(access.stores, _LOG_KEY, body, _LOG_TIMEOUT_S)
-    return sum(answer is None for answer in answers.values()) >= QUORUM
-
-
-def _entries(record: dict[str, Any]) -> list[FaultEntry]:
-    return [entry_from(each) for each in record["entries"]]
-
-
-def _seal(access: StoreAccess, record: object, key: str) -> bytes:
-    return _FORMAT.seal(record, key, access.keyring, nonce_from(access.clock.new_id()))
+    return await _LOG.publish(access.stores, entries, access.keyring, access.clock)
 
 
 class _Claim(NamedTuple):
@@ -58,6 +48,9 @@ class _Claim(NamedTuple):
     owner: str = ""  # empty: released
     machine: str = ""
     pid: int = 0
+
+
+_LOCK: Final[Beacon[_Claim]] = Beacon("beacons/faults-sender", _FORMAT, lambda record: _Claim(*record[:4]), order=tuple)
 
 
 class SenderLock:
@@ -92,11 +85,8 @@ class SenderLock:
         )
 
     async def _read(self, access: StoreAccess) -> _Claim:
-        def decode(body: bytes) -> _Claim:
-            return _FORMAT.open(body, _LOCK_KEY, access.keyring, lambda record: _Claim(*record[:4]))
-
-        return max((await read_beacon(access.stores, _LOCK_KEY, decode)).by_store.values(), default=_Claim())
+        return (await _LOCK.read(access.stores, access.keyring)).newest or _Claim()
 
     async def _write(self, access: StoreAccess, claim: _Claim) -> None:
         self._claim = claim
-        await write_beacon(access.stores, _LOCK_KEY, _seal(access, claim, _LOCK_KEY))
+        await _LOCK.write(access.stores, claim, access.keyring, access.clock)

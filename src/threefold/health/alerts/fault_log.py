@@ -7,10 +7,11 @@ can continue with its own copy while the stores are unavailable.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal
 
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.parsing.json_records import Mandatory, from_json
 from threefold.protect.reports.stored_findings import facts_record, with_facts
 
 EVENT: Final = "event/"  # the prefix of the entries about events (event_rules.py)
@@ -24,11 +25,11 @@ Stage = Literal["began", "worse", "continues", "reminder", "over"]
 class Telling:
     """What an entry about an event adds. ``lead`` is the message's fault, and ``faults`` has ids with their texts."""
 
-    stage: Stage = "began"
-    lead: str = ""
-    meaning: str = ""
-    points: tuple[str, ...] = ()
-    faults: tuple[tuple[str, str], ...] = ()
+    stage: Mandatory[Stage] = "began"
+    lead: Mandatory[str] = ""
+    meaning: Mandatory[str] = ""
+    points: Mandatory[tuple[str, ...]] = ()
+    faults: Mandatory[tuple[tuple[str, str], ...]] = ()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -74,14 +75,10 @@ class FaultEntry:
 
 def entry_from(record: Mapping[str, Any]) -> FaultEntry:
     """Read a stored entry. An earlier release that has rewritten the log has dropped the fields that it lacks."""
-    known = {each.name: record[each.name] for each in fields(FaultEntry) if each.name in record}
-    known["pending"] = tuple(record["pending"])
-    if told := record.get("telling"):
-        faults = tuple((fault, text) for fault, text in told["faults"])
-        known["telling"] = Telling(told["stage"], told["lead"], told["meaning"], tuple(told["points"]), faults)
-    elif record["fault"].startswith(EVENT):
-        known["telling"] = Telling("began" if record["began"] else "over", record["fault"].removeprefix(EVENT))
-    return FaultEntry(**known)
+    entry = from_json(FaultEntry, record)
+    if "telling" not in record and entry.fault.startswith(EVENT):
+        return replace(entry, telling=Telling("began" if entry.began else "over", entry.fault.removeprefix(EVENT)))
+    return entry
 
 
 class FaultLog:

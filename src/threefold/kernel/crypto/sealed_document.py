@@ -10,8 +10,8 @@ The object key is authenticated with the ciphertext, so a store cannot present o
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, fields
+from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, TypeVar
 
 import zstandard
@@ -37,11 +37,6 @@ def seal_object(content: bytes, purpose: str, key: str, keyring: Keyring, nonce:
 def open_object(body: bytes, purpose: str, key: str, keyring: Keyring) -> bytes:
     """Decrypt the object ``key``. Raises Damaged, also if the body belongs to another key."""
     return keyring.sealer(purpose).open(body[NONCE_BYTES:], nonce=body[:NONCE_BYTES], header=key.encode())
-
-
-def known_fields(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the entries of ``record`` that are fields of the dataclass ``kind``, without those of later versions."""
-    return {each.name: record[each.name] for each in fields(kind) if each.name in record}
 
 
 @dataclass(frozen=True, slots=True)

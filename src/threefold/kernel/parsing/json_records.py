@@ -13,6 +13,8 @@ release did not write gets its default. So a new field needs a default, and no o
 
 `Mandatory`, `NotStored`, `AsStored` and `TextLsn` mark the fields that differ from this. Some records must not get a
 new field, because an earlier release rejects it: their modules say so.
+
+The resident processes of the guard and of `up` read their few records by hand, so that they do not load this module.
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.requests import Answers, FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import GRACE_S
-from threefold.storage.stores.beacons import Beacon, BeaconAnswers, Certainty
+from threefold.storage.stores.beacons import Beacon, BeaconCopies, Certainty
 from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/fork"
@@ -107,10 +107,10 @@ class StoredFork:
             raise Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)
 
 
-def _ask(stores: tuple[str, ...], keyring: Keyring) -> Procedure[BeaconAnswers[OpenFork]]:
+def _ask(stores: tuple[str, ...], keyring: Keyring) -> Procedure[BeaconCopies[OpenFork]]:
     """Read the note until it is known. Raises Unavailable (invariant 7)."""
 
-    def copies_in(answers: Answers) -> BeaconAnswers[OpenFork]:
+    def copies_in(answers: Answers) -> BeaconCopies[OpenFork]:
         return _BEACON.copies_in({stores[place]: answer for place, answer in answers.items()}, keyring, len(stores))
 
     def is_decided(answers: Answers) -> bool:

@@ -9,20 +9,19 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, replace
 from enum import StrEnum
-from typing import Any, Final
+from operator import attrgetter
+from typing import Any
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.parsing.json_records import from_json
 from threefold.protect.reports.stored_findings import FACTS, facts_record, with_facts
-from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.beacons import Beacon, Certainty
 from threefold.storage.stores.store import ObjectStore
-
-_FORMAT: Final = DocumentFormat("files beacon")
 
 
 class FilesProblemKind(StrEnum):
@@ -158,18 +157,21 @@ class WantedSet:
     exclude: tuple[str, ...] = ()
 
 
-def beacon_key(standby: str) -> str:
-    """Return the object key of the beacon of the files agent with this standby name."""
-    return f"beacons/files-{standby}"
+def beacon_of(standby: str) -> Beacon[AgentStatus]:
+    """Return the beacon of the files agent with this standby name."""
+    return Beacon(
+        f"beacons/files-{standby}",
+        DocumentFormat("files beacon"),
+        _status,
+        to_stored=_agent_record,
+        order=attrgetter("at"),
+        certainty=Certainty.ONE_COPY,
+    )
 
 
 async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, keyring: Keyring, clock: Clock) -> bool:
     """Write a files agent's beacon to the stores, and return whether two of them accepted it."""
-    key = beacon_key(status.standby)
-    answers = await write_beacon(
-        stores, key, _FORMAT.seal(_agent_record(status), key, keyring, nonce_from(clock.new_id()))
-    )
-    return sum(answer is None for answer in answers.values()) >= QUORUM
+    return await beacon_of(status.standby).publish(stores, status, keyring, clock)
 
 
 async def find_agent(
@@ -179,10 +181,8 @@ async def find_agent(
 
     It is certain if a beacon was read, or if two stores have none.
     """
-    key = beacon_key(standby)
-    copies = await read_beacon(stores, key, lambda body: _FORMAT.open(body, key, keyring, _status))
-    newest = copies.newest(lambda status: status.at)
-    return newest, newest is not None or copies.absent >= QUORUM
+    copies = await beacon_of(standby).read(stores, keyring)
+    return copies.newest, copies.is_known
 
 
 def set_record(status: SetStatus) -> dict[str, Any]:
@@ -207,14 +207,10 @@ def _problem_from(record: Mapping[str, Any], set_name: str) -> Finding:
 
 def _status(record: Mapping[str, Any]) -> AgentStatus:
     """Convert the JSON record of an agent's beacon into an `AgentStatus`, without fields of later versions."""
-    return AgentStatus(**known_fields(AgentStatus, record) | {"sets": tuple(map(_set, record["sets"]))})
+    return from_json(AgentStatus, record, sets=tuple(map(_set, record["sets"])))
 
 
 def _set(record: Mapping[str, Any]) -> SetStatus:
     """Convert the JSON record of one set in an agent's beacon into a `SetStatus`."""
     problems = tuple(_problem_from(each, record["name"]) for each in record["problems"])
-    texts = {name: tuple(record.get(name, ())) for name in ("pending_paths", "accepted", "notes")}
-    restore = RestoreLeft(**known_fields(RestoreLeft, record["restore"])) if record.get("restore") else None
-    busy = tuple(BusyFile(**known_fields(BusyFile, each)) for each in record.get("busy_files", ()))
-    records = {"problems": problems, "restore": restore, "busy_files": busy}
-    return SetStatus(**known_fields(SetStatus, record) | texts | records)
+    return from_json(SetStatus, record, problems=problems)

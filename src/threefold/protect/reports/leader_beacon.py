@@ -26,10 +26,9 @@ from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring, outdated_key_file
-from threefold.kernel.crypto.sealed_document import DocumentFormat, known_fields, nonce_from
-from threefold.kernel.lsn import Lsn
+from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.protect.primary.agent_links import AgentLink
+from threefold.kernel.parsing.json_records import Mandatory, TextLsn, from_json
 from threefold.protect.primary.commit_wait import WAIT, CommitReport, Effect, commit_finding, effect_of
 from threefold.protect.reports.check_results import Results, from_record, to_record
 from threefold.protect.reports.line_report import LineReport
@@ -47,13 +46,11 @@ from threefold.protect.reports.survival import Kept
 from threefold.protect.reports.wait_history import History
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.log_parts import line_of, timeline_of
-from threefold.storage.stores.beacons import BeaconCopies, decode_copies, read_beacon, write_beacon
-from threefold.storage.stores.fan_out import TIMEOUT_S
+from threefold.storage.stores.beacons import Beacon, BeaconCopies, Certainty
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.terms import SPARSE_BEACON_S
 
 LEADER = "beacons/leader"
-_FORMAT: Final = DocumentFormat("beacon", marked=True)
 PERIOD_S = 2.0
 IDLE_PERIOD_S: Final = 120.0
 IDLE_TIMEOUT_S: Final = 3.0  # for a request of an idle leader, whose connection may have to be opened again
@@ -103,12 +100,12 @@ class LeaderStatus:
     reason: str
     system_identifier: int
     timeline: int
-    settled: Lsn
-    received: Lsn
+    settled: TextLsn
+    received: TextLsn
     durability: str
     rpo_seconds: float  # age of the oldest change that is not on two stores yet; 0 when all are
     puts_per_store: Mapping[str, int] = field(default_factory=dict)
-    stores: tuple[StoreLine, ...] = ()
+    stores: Mandatory[tuple[StoreLine, ...]] = ()
     memory_bytes: int = 0
     site: str = ""  # the site whose PostgreSQL it leads for
     switch: int = 0  # the number of the switch that made that site active
@@ -175,8 +172,8 @@ def _barred_from(record: Mapping[str, Any]) -> Finding | None:
     return with_facts_of_text(Finding("leader", Severity.CRITICAL, cause, remedy))
 
 
-def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
-    """Encrypt a leader's status as its beacon, in a layout that the first version of Threefold can read too."""
+def _stored_status(status: LeaderStatus) -> dict[str, Any]:
+    """Lay out a leader's status for its beacon, so that the first version of Threefold can read it too."""
     record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
     record["remedies"] = {name: remedy_record(each) for name, each in status.remedies.items()}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
@@ -189,38 +186,39 @@ def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
         del later["history"]
     record["timeline"] = line_of(status.part, status.timeline)
     record["puts_per_store"] = {**status.puts_per_store, _LATER: later}
-    return _FORMAT.seal(record, LEADER, keyring, nonce)
-
-
-def decode(body: bytes, keyring: Keyring) -> LeaderStatus:
-    """Decrypt a beacon into the leader's status, and ignore fields of later versions. Raises Damaged."""
-    return _FORMAT.open(body, LEADER, keyring, _status_from)
+    return record
 
 
 def _status_from(record: dict[str, Any]) -> LeaderStatus:
-    """Convert the JSON record of a beacon into a `LeaderStatus`, undoing the layout of `encode`."""
+    """Convert the JSON record of a beacon into a `LeaderStatus`, undoing the layout of `_stored_status`."""
     record |= record["puts_per_store"].pop(_LATER, {})
-    record["timeline"] = timeline_of(record["timeline"])
-    record["stores"] = tuple(StoreLine(**known_fields(StoreLine, line)) for line in record["stores"])
-    record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
     if (commits := record.get("commits")) is not None:
-        problems = tuple(_problem_from(each) for each in commits["problems"])
-        links = commits.get("agents")
-        agents = None if links is None else tuple(AgentLink(**known_fields(AgentLink, each)) for each in links)
-        record["commits"] = CommitReport(
-            **known_fields(CommitReport, commits) | {"problems": problems, "agents": agents}
-        )
-    if record.get("voters") is not None:
-        record["voters"] = tuple(record["voters"])
-    if record.get("history") is not None:
-        record["history"] = History(**known_fields(History, record["history"]))
-    if record.get("line") is not None:
-        record["line"] = LineReport(**known_fields(LineReport, record["line"]))
-    record["keeping"] = tuple(Kept(**known_fields(Kept, each)) for each in record.get("keeping", ()))
-    record["checks"] = from_record(record.get("checks", {}))
-    record["remedies"] = {name: remedy_from(each) for name, each in record.get("remedies", {}).items()}
-    record["barred"] = _barred_from(record)
-    return LeaderStatus(**known_fields(LeaderStatus, record))
+        commits = from_json(CommitReport, commits, problems=tuple(map(_problem_from, commits["problems"])))
+    return from_json(
+        LeaderStatus,
+        record,
+        timeline=timeline_of(record["timeline"]),
+        commits=commits,
+        checks=from_record(record.get("checks", {})),
+        barred=_barred_from(record),
+        remedies={name: remedy_from(each) for name, each in record.get("remedies", {}).items()},
+    )
+
+
+def sequence(status: LeaderStatus) -> tuple[int, int]:
+    """Return the key by which beacons are ordered: a later beacon has a higher one, also from another leader."""
+    return status.epoch, status.beat
+
+
+BEACON: Final[Beacon[LeaderStatus]] = Beacon(
+    LEADER,
+    DocumentFormat("beacon", marked=True),
+    _status_from,
+    to_stored=_stored_status,
+    order=sequence,
+    certainty=Certainty.ONE_COPY,
+)
+_IDLE_BEACON: Final = replace(BEACON, timeout_s=IDLE_TIMEOUT_S)
 
 
 async def write_leader(
@@ -230,8 +228,8 @@ async def write_leader(
 
     Returns the answers that arrived in time, by store. An answer is None if the store accepted the beacon.
     """
-    body = encode(status, keyring, nonce_from(clock.new_id()))
-    return await write_beacon(stores, LEADER, body, IDLE_TIMEOUT_S if status.idle_s else TIMEOUT_S)
+    beacon = _IDLE_BEACON if status.idle_s else BEACON
+    return await beacon.write(stores, status, keyring, clock)
 
 
 async def read_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> LeaderStatus | None:
@@ -239,7 +237,7 @@ async def read_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Le
 
     Raises BadInput if two copies are encrypted under an unknown key.
     """
-    return (await _read(stores, keyring)).newest(sequence)
+    return (await _read(stores, keyring)).newest
 
 
 async def find_leader(
@@ -253,8 +251,7 @@ async def find_leader(
     """
     copies = await _read(stores, keyring)
     on_copies(copies)
-    leader = copies.newest(sequence)
-    return leader, leader is not None or copies.absent >= QUORUM
+    return copies.newest, copies.is_known
 
 
 async def read_leaders(stores: Mapping[str, ObjectStore], keyring: Keyring) -> list[LeaderStatus]:
@@ -270,7 +267,7 @@ def decode_each(answers: Mapping[str, object], keyring: Keyring, stores: int) ->
 
     ``stores`` is the number of stores. Raises BadInput if two copies are encrypted under an unknown key.
     """
-    copies = decode_copies(answers, lambda body: decode(body, keyring))
+    copies = BEACON.copies_in(answers, keyring, stores)
     check_key_file(copies.unknown_keys, keyring, stores)
     return _as_seen(copies.by_store)
 
@@ -281,11 +278,6 @@ def _as_seen(copies: Mapping[str, LeaderStatus]) -> dict[str, LeaderStatus]:
         store: replace(each, idle_s=SPARSE_BEACON_S, is_sparse=True) if copies.keys() == {each.spared} else each
         for store, each in copies.items()
     }
-
-
-def sequence(status: LeaderStatus) -> tuple[int, int]:
-    """Return the key by which beacons are ordered: a later beacon has a higher one, also from another leader."""
-    return status.epoch, status.beat
 
 
 def check_key_file(unknown_keys: Sequence[str], keyring: Keyring, stores: int) -> None:
@@ -300,6 +292,6 @@ def check_key_file(unknown_keys: Sequence[str], keyring: Keyring, stores: int) -
 
 async def _read(stores: Mapping[str, ObjectStore], keyring: Keyring) -> BeaconCopies[LeaderStatus]:
     """Read the leader's beacon from all stores, and raise BadInput if the copies show an outdated key file."""
-    copies = await read_beacon(stores, LEADER, lambda body: decode(body, keyring))
+    copies = await BEACON.read(stores, keyring)
     check_key_file(copies.unknown_keys, keyring, len(stores))
     return replace(copies, by_store=_as_seen(copies.by_store))

@@ -52,7 +52,7 @@ class Certainty(Enum):
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class BeaconAnswers(Generic[T]):
+class BeaconCopies(Generic[T]):
     """What the stores have answered to the read of one beacon."""
 
     beacon: Beacon[T]
@@ -116,7 +116,7 @@ class Beacon(Generic[T]):
         """Decrypt one copy. Raises Damaged."""
         return self.format.open(body, self.key, keyring, self.from_stored)
 
-    def copies_in(self, answers: Mapping[str, object], keyring: Keyring, asked: int = STORES) -> BeaconAnswers[T]:
+    def copies_in(self, answers: Mapping[str, object], keyring: Keyring, asked: int = STORES) -> BeaconCopies[T]:
         """Decode the answers, by store, that have arrived from the ``asked`` stores."""
         intact: dict[str, T] = {}
         unknown_keys: list[str] = []
@@ -129,7 +129,7 @@ class Beacon(Generic[T]):
                     unknown_keys.append(error.key_id)
                 except Damaged:
                     damaged += 1
-        return BeaconAnswers(
+        return BeaconCopies(
             beacon=self,
             asked=asked,
             by_store=intact,
@@ -139,7 +139,7 @@ class Beacon(Generic[T]):
             unreadable=sum(isinstance(answer, Unreadable) for answer in answers.values()),
         )
 
-    async def read(self, stores: _Stores, keyring: Keyring, *, wait_for_all: bool = False) -> BeaconAnswers[T]:
+    async def read(self, stores: _Stores, keyring: Keyring, *, wait_for_all: bool = False) -> BeaconCopies[T]:
         """Read the beacon from all stores, and return the copies of those that answer in time."""
         answers = await answers_before_deadline(
             stores, lambda store: store.read(self.key), self.timeout_s, wait_for_all=wait_for_all
@@ -165,70 +165,6 @@ class Beacon(Generic[T]):
 def accepted_by(answers: Mapping[str, object]) -> set[str]:
     """Return the stores that have accepted a write or a deletion: their answer is None."""
     return {store for store, answer in answers.items() if answer is None}
-
-
-@dataclass(frozen=True, slots=True)
-class BeaconCopies(Generic[T]):
-    """The copies of one beacon. Stores without a definite answer are not included."""
-
-    by_store: Mapping[str, T]  # the valid copies
-    absent: int  # the number of stores that have none
-    unknown_keys: Sequence[str]  # for each copy under a master key that the keyring lacks, the id of that key
-
-    def newest(self, sequence: Callable[[T], Any]) -> T | None:
-        """Return the valid copy for which ``sequence`` returns the highest value, or None if no copy is valid."""
-        return max(self.by_store.values(), key=sequence, default=None)
-
-
-def decode_copies(answers: Mapping[str, object], decode: Callable[[bytes], T]) -> BeaconCopies[T]:
-    """Decode the stores' answers to the read of a beacon, and skip the damaged copies.
-
-    ``decode`` raises Damaged for an invalid copy.
-    """
-    valid: dict[str, T] = {}
-    unknown_keys: list[str] = []
-    for store, answer in answers.items():
-        if isinstance(answer, bytes):
-            try:
-                valid[store] = decode(answer)
-            except UnknownMasterKey as error:
-                unknown_keys.append(error.key_id)
-            except Damaged:
-                continue
-    return BeaconCopies(valid, sum(answer is ABSENT for answer in answers.values()), unknown_keys)
-
-
-async def read_beacon(
-    stores: Mapping[str, ObjectStore],
-    key: str,
-    decode: Callable[[bytes], T],
-    within: float | None = TIMEOUT_S,
-    *,
-    wait_for_all: bool = False,
-) -> BeaconCopies[T]:
-    """Read a beacon from all stores, and return the decoded copies of those that answer in time.
-
-    ``within`` and ``wait_for_all`` have the same meaning as in `answers_before_deadline`.
-    """
-    answers = await answers_before_deadline(stores, lambda store: store.read(key), within, wait_for_all=wait_for_all)
-    return decode_copies(answers, decode)
-
-
-async def write_beacon(
-    stores: Mapping[str, ObjectStore],
-    key: str,
-    body: bytes,
-    within: float | None = TIMEOUT_S,
-    *,
-    wait_for_all: bool = False,
-) -> dict[str, None | Unknown]:
-    """Write a beacon to all stores, and return the answers that arrive in time, by store.
-
-    An answer of None means that the store has accepted the beacon.
-    """
-    return await answers_before_deadline(
-        stores, lambda store: store.write(key, body), within, wait_for_all=wait_for_all
-    )
 
 
 async def list_beacons(stores: Mapping[str, ObjectStore], prefix: str, *, wait_for_all: bool = False) -> list[str]:

@@ -29,7 +29,7 @@ from threefold.protect.reports.wake_up import request_wake_up
 from threefold.protect.sites import monitor_report
 from threefold.protect.sites.monitor_report import LeaderObservation, MonitorReport, ProbeResult, ReportFreshness
 from threefold.storage.stores.beacons import PREFIX as BEACONS
-from threefold.storage.stores.beacons import Beacon, beacon_keys, decode_copies, list_beacons
+from threefold.storage.stores.beacons import Beacon, beacon_keys, list_beacons
 from threefold.storage.stores.connection_observer import CONNECTIONS
 from threefold.storage.stores.store import ABSENT, ObjectStore, Page
 
@@ -230,7 +230,7 @@ class StoreMonitor:
 
         Returns the beacon under the store's name, or an empty mapping if it cannot be decoded.
         """
-        copies = decode_copies({name: body}, lambda each: leader_beacon.decode(each, self._keyring))
+        copies = leader_beacon.BEACON.copies_in({name: body}, self._keyring)
         self._unknown_keys[name] = copies.unknown_keys
         leader, known = copies.by_store.get(name), self.leader
         if leader is not None and (known is None or leader_beacon.sequence(leader) > leader_beacon.sequence(known)):
