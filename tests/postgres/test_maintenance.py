@@ -11,7 +11,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.waiting import Polls, until
 from threefold.features.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.health.requirements.queries import query_primary
-from threefold.health.requirements.sessions import session_findings
+from threefold.health.requirements.rules import session_findings
 from threefold.host.postgres_setup.administrator import Administrator
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.clock import SystemClock

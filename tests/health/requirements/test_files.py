@@ -11,7 +11,7 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from threefold.health.requirements import files, files_survey
 from threefold.health.requirements.files import LocalSet, check_path, check_query, check_watches
-from threefold.health.requirements.files_survey import Survey
+from threefold.health.requirements.files_survey import FolderSurvey
 from threefold.health.requirements.queries import query_primary
 from threefold.kernel.clock import SystemClock
 from threefold.protect.files.rows.references import ReferencedFolder
@@ -85,9 +85,9 @@ async def test_a_server_folder_in_a_set_fails_unless_it_is_excluded(media: Local
 
 def test_too_few_watches_give_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(files, "watch_limit", lambda: WatchLimit(8192))
-    assert [each.remedy for each in check_watches([(Survey(folders=100), None)])] == [""]
-    assert "max_user_watches=16384" in next(check_watches([(Survey(folders=8000), None)])).remedy
-    unfinished, agent = Survey(folders=100, complete=False), SetStatus("media", "/media", waits=True, watches=200)
+    assert [each.remedy for each in check_watches([(FolderSurvey(folders=100), None)])] == [""]
+    assert "max_user_watches=16384" in next(check_watches([(FolderSurvey(folders=8000), None)])).remedy
+    unfinished, agent = FolderSurvey(folders=100, complete=False), SetStatus("media", "/media", waits=True, watches=200)
     assert "not finished" in next(check_watches([(unfinished, None)])).text
     assert not next(check_watches([(unfinished, agent)])).remedy
     assert "=131072" in next(check_watches([(unfinished, replace(agent, watches=59_000))])).remedy

@@ -20,7 +20,7 @@ from threefold.health.checks import (
     coverage,
     disks,
     expiry,
-    integrity,
+    job_checks,
     line,
     printed_sheet,
     processes,
@@ -259,7 +259,7 @@ def _of_jobs(context: Context) -> list[Check]:
         Check(
             name="integrity",
             question="the stores have lost data",
-            run=partial(integrity.check_record, context),
+            run=partial(job_checks.check_integrity, context),
             kinds={
                 "data-lost": FindingKind(
                     "[All stores have lost](scrub.md#objects-that-all-stores-have-lost) a part of the newest state. It "

@@ -34,7 +34,7 @@ _ROWS_S: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class CoverageSurvey:
     """The known applications of a server, with their gaps. ``unseen`` names the databases that could not be read."""
 
     applications: tuple[Application, ...]
@@ -55,7 +55,9 @@ class Survey:
                 yield Finding(f"{LEFT_OUT}/{ELSEWHERE}/{each.application.database}", Severity.UNKNOWN, text, error.hint)
 
 
-async def survey(coverage: Coverage, dsn: str, clock: Clock, recognition_s: float, rows_s: float | None) -> Survey:
+async def survey(
+    coverage: Coverage, dsn: str, clock: Clock, recognition_s: float, rows_s: float | None
+) -> CoverageSurvey:
     """Find the applications and their gaps. Without ``rows_s``, the files at other providers are not counted.
 
     Raises ThreefoldError if the server or the folders do not answer.
@@ -69,7 +71,7 @@ async def survey(coverage: Coverage, dsn: str, clock: Clock, recognition_s: floa
     uncovered = await find_uncovered(coverage, found.applications)
     gaps = (*uncovered.gaps, *coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
     limits = written_after_row(found.applications) if coverage.sets else []
-    return Survey(found.applications, found.unseen, counted, gaps, (*limits, *uncovered.notes), found.silent)
+    return CoverageSurvey(found.applications, found.unseen, counted, gaps, (*limits, *uncovered.notes), found.silent)
 
 
 async def check_sets(context: Context) -> list[Finding]:

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.health.requirements.files import LocalSet, check_path, check_queries, check_watches
-from threefold.health.requirements.files_survey import Survey
+from threefold.health.requirements.files_survey import FolderSurvey
 from threefold.health.rules.files_condition import fault_id
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
@@ -51,7 +51,7 @@ async def check_files(parts: Components, dsn: str | None, site: str) -> list[Fin
 
 async def _check_set(
     parts: Components, files: FileSet, dsn: str | None, site: str
-) -> tuple[list[Finding], tuple[Survey, SetStatus | None] | None]:
+) -> tuple[list[Finding], tuple[FolderSurvey, SetStatus | None] | None]:
     settings, name = parts.settings, f"files {files.name}"
     agent, _ = await find_agent(parts.stores, parts.keyring, files.standby)
     agent = agent if agent and agent.state == "running" else None

@@ -1,4 +1,4 @@
-"""Checks what the scheduled jobs have recorded in the stores: their times, and damaged pages."""
+"""Checks what the scheduled jobs have recorded in the stores: their times, damaged pages, and lost objects."""
 
 from __future__ import annotations
 
@@ -8,9 +8,11 @@ from functools import partial
 from math import isinf
 from typing import Final
 
+from threefold.health.checks.context import Context
 from threefold.health.facts.fact_cache import ReadFact, known
 from threefold.health.facts.fact_table import (
     DAMAGE,
+    INTEGRITY,
     MAX_CLOCK_ERROR_S,
     NEVER,
     SCRUB_TIME,
@@ -21,6 +23,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command
 from threefold.protect.reports.check_results import Check, FindingKind, InStatus
+from threefold.upkeep.lost_data.integrity_findings import integrity_findings
 
 JOB_INTERVAL_S: Final = 1.0  # the leader only looks into its cache, which decides when the stores are read
 
@@ -91,3 +94,9 @@ def as_reminders(findings: list[Finding]) -> list[Finding]:
     """Turn the faults about a job that has never run into notes, which raise an alert but leave the state alone."""
     faulty = (each for each in findings if each.is_fault)
     return [replace(each, severity=Severity.NOTE, min_delay_s=max(each.min_delay_s, JOB_INTERVAL_S)) for each in faulty]
+
+
+async def check_integrity(context: Context) -> list[Finding]:
+    """Return the findings of the stored record. The leader uses the copy that it reads at each refresh."""
+    sets = [each.name for each in context.present_settings.files]
+    return integrity_findings(await known(context.read_fact, INTEGRITY), sets, context.parts.stores)

@@ -17,7 +17,7 @@ from typing import Final
 
 import psycopg
 
-from threefold.health.requirements.files_survey import Examples, Survey, survey
+from threefold.health.requirements.files_survey import Examples, FolderSurvey, survey
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.network.deadline import deadline
@@ -73,14 +73,14 @@ class LocalSet:
     others: tuple[Path, ...] = ()
 
 
-async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], Survey | None]:
+async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], FolderSurvey | None]:
     """Check the path of a set of files on this machine: that it exists, is readable, and can be stored.
 
     Returns the findings, and the survey of the files, which is None if the path could not be read.
     """
     name, until = f"files {files.name}", clock.monotonic() + _SURVEY_S
 
-    def look() -> tuple[list[Finding], Survey]:
+    def look() -> tuple[list[Finding], FolderSurvey]:
         """Walk the set and derive its findings. This blocks, so it runs in a thread."""
         found = survey(
             files.root, excluding(files.exclude), lambda: clock.monotonic() < until, files.follow, files.others
@@ -110,7 +110,7 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], Surv
     return [Finding(f"files-path/{files.name}", Severity.WARNING, cause, remedy, subject=name)], None
 
 
-def _servers(files: LocalSet, found: Survey) -> Iterator[Finding]:
+def _servers(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     """Fail the check if the set contains the folder of a PostgreSQL server or of a store.
 
     Storing such a folder changes it, without end. The survey cannot recognise a folder that this user may not read, so
@@ -134,7 +134,7 @@ def _servers(files: LocalSet, found: Survey) -> Iterator[Finding]:
         )
 
 
-def _contents(files: LocalSet, found: Survey) -> Iterator[Finding]:
+def _contents(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     """Report how many files the set has, or warn if it has none or some are unreadable."""
     name, root = f"files {files.name}", _path(files.root)
     if found.unreadable.count:
@@ -161,7 +161,7 @@ def _contents(files: LocalSet, found: Survey) -> Iterator[Finding]:
         )
 
 
-def _links(files: LocalSet, found: Survey) -> Iterator[Finding]:
+def _links(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     """Report symbolic links that lead out of the set, and entries of the setting `follow` that are no links."""
     name, key, accepted, others = f"files {files.name}", f"link:{files.name}/", Examples(), Examples()
     to_follow = list(files.follow)
@@ -193,7 +193,7 @@ def _links(files: LocalSet, found: Survey) -> Iterator[Finding]:
         )
 
 
-def _left_out(files: LocalSet, found: Survey) -> Iterator[Finding]:
+def _left_out(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     """Note which files of the set are not stored on purpose: Threefold's secrets, and special files."""
     name = f"files {files.name}"
     if present := [each for each in files.withheld if os.path.lexists(files.root / each)]:
@@ -231,7 +231,7 @@ def _file_system(files: LocalSet) -> Iterator[Finding]:
         )
 
 
-def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[Finding]:
+def check_watches(sets: Sequence[tuple[FolderSurvey, SetStatus | None]]) -> Iterator[Finding]:
     """Check that this machine allows an inotify watch for each folder of the sets that commits wait for.
 
     Each set's survey comes with its agent's report, whose count replaces an unfinished one.
@@ -263,7 +263,7 @@ def check_watches(sets: Sequence[tuple[Survey, SetStatus | None]]) -> Iterator[F
         yield Finding("inotify", Severity.OK, cause, subject="inotify")
 
 
-def _count_watches(found: Survey, status: SetStatus | None) -> tuple[int, bool]:
+def _count_watches(found: FolderSurvey, status: SetStatus | None) -> tuple[int, bool]:
     """Return how many inotify watches a set needs, and whether that count is finished."""
     if status is None or status.starting or not (status.watches or status.has_fanotify):
         return found.folders, found.complete

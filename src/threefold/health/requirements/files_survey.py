@@ -34,7 +34,7 @@ class Examples:
 
 
 @dataclass
-class Survey:
+class FolderSurvey:
     """What a walk through a set of files has found. Paths are relative to the set.
 
     ``complete`` is false if the time ran out, so that the counts are lower bounds.
@@ -56,13 +56,13 @@ def survey(
     has_time: Callable[[], bool],
     follow: Sequence[str] = (),
     others: Sequence[Path] = (),
-) -> Survey:
+) -> FolderSurvey:
     """Walk a set of files while ``has_time`` allows, count its files, and note what could not be stored.
 
     ``follow`` is the set's setting of that name, and ``others`` has the paths of the other sets of this host. Raises
     OSError if the root is absent or cannot be reached.
     """
-    base, found = os.fsencode(root.resolve()), Survey()
+    base, found = os.fsencode(root.resolve()), FolderSurvey()
     if not stat.S_ISDIR((info := root.stat()).st_mode):
         _add_file(found, base, b".", info)
         return found
@@ -94,7 +94,7 @@ def survey(
 
 
 def _add_entry(
-    found: Survey, stored: folders.FolderSource, path: bytes, entry: os.DirEntry[bytes], *, follow: bool
+    found: FolderSurvey, stored: folders.FolderSource, path: bytes, entry: os.DirEntry[bytes], *, follow: bool
 ) -> bool:
     """Add one entry of a folder to the survey, and return whether it is a folder that has to be walked too."""
     try:
@@ -115,7 +115,7 @@ def _add_entry(
     return stat.S_ISDIR(info.st_mode)
 
 
-def _add_file(found: Survey, whole: bytes, path: bytes, info: os.stat_result) -> None:
+def _add_file(found: FolderSurvey, whole: bytes, path: bytes, info: os.stat_result) -> None:
     """Count a file in the survey, and note if it is unreadable. ``whole`` is its absolute path."""
     found.files += 1
     found.size += info.st_size

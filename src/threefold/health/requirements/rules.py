@@ -12,6 +12,8 @@ required name: ``FIRST 2 (threefold, threefold_files)``.
 synchronous_commit says what a commit waits for. With durability ``sync`` it has to be ``on``. With ``async`` it has to
 be ``remote_write``, because the write position may then be ahead of the settled one, by max_lag at most
 (protect/leader/stream.py).
+
+The owner of a database must also be able to drop, rename and restore it without regard to Threefold.
 """
 
 from __future__ import annotations
@@ -22,7 +24,6 @@ from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from datetime import timedelta
 
-from threefold.health.requirements.sessions import session_findings
 from threefold.health.rules.protection import SERVER_STARTING
 from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.finding_format import slug
@@ -34,7 +35,7 @@ from threefold.protect.primary.agent_links import agent_command
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.commit_rules import FILES_STANDBY, canonical, listed_standbys, our_ack_is_required
 from threefold.protect.primary.primary_facts import Facts, Override, StandbyFacts
-from threefold.storage.vault.server_record import grant_rules
+from threefold.storage.vault.server_record import grant_rules, revoke_rules
 
 _MIN_SLOT_KEEP_MB = 4 * 1024
 _MIN_WAL_SENDER_TIMEOUT_MS = 10_000
@@ -499,3 +500,31 @@ def _first_names(names: Iterable[str], max_names: int = 5) -> str:
     listed = list(names)
     more = f" and {len(listed) - max_names} more" if len(listed) > max_names else ""
     return ", ".join(listed[:max_names]) + more
+
+
+def session_findings(facts: Facts) -> Iterator[Finding]:
+    """Report what ties our role to an application's database: its only login, or its grant on the access rules."""
+    if not facts.has_maintenance_login:
+        yield Finding(
+            "maintenance-database",
+            Severity.WARNING,
+            f"{facts.role} can log in neither to the database postgres nor to template1",
+            "-- admit the role to the database postgres in pg_hba.conf, and:\n"
+            f"GRANT CONNECT ON DATABASE postgres TO {identifier(facts.role)};",
+            "max_wait, status and snapshots fail while the database of [system] dsn is being copied, or is gone",
+            subject="database postgres",
+        )
+    if names := ", ".join(facts.misplaced_grants):
+        yield Finding(
+            "grant-in-dumps",
+            Severity.WARNING,
+            f"the right of {facts.role} to read the access rules is granted in {names}",
+            Remedy(
+                "-- ",
+                Command("up").quoted,
+                f" with --admin moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n",
+                f"-- and in {names}:\n{revoke_rules(facts.role)}",
+            ),
+            "only a superuser can restore a dump of it without errors",
+            subject="dumps",
+        )

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import psycopg
 
-from threefold.health.requirements.files_survey import Survey, survey
+from threefold.health.requirements.files_survey import FolderSurvey, survey
 from threefold.host.init.for_database.store_choice import overlap
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
@@ -146,14 +146,14 @@ class Lookup:
         folder = self.folder_for(rows)
         return sum(folder.examine(Reference(each.path)) is None for each in rows)
 
-    def survey(self, exclude: Sequence[str], follow: Sequence[str] = (), others: Sequence[Path] = ()) -> Survey:
+    def survey(self, exclude: Sequence[str], follow: Sequence[str] = (), others: Sequence[Path] = ()) -> FolderSurvey:
         """Look through the folder for a limited time. ``others``: the paths of the other sets."""
         clock = SystemClock()
         until = clock.monotonic() + _SURVEY_S
         try:
             return survey(self.root, excluding(exclude), lambda: clock.monotonic() < until, follow, others)
         except OSError:
-            return Survey(complete=False)
+            return FolderSurvey(complete=False)
 
     def _following(self, folder: ReferencedFolder, path: bytes) -> ReferencedFolder:
         """Add the links on the way to this path, as far as the settings can name them."""
