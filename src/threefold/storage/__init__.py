@@ -4,8 +4,6 @@ Nothing here connects to PostgreSQL. The docstring of each package says in which
 
 - kinds.py is the table of all that is stored, and verification.py verifies an object of any kind.
 - room.py is what our own server and its clients share about a store's free room.
-- stores/sftp/sftp_program.py is threefold-sftp, which a rented server runs to keep what is deleted. It imports nothing
-  from here.
 - terms.py says which store may get its copies late, by its prices and its location.
 - `stores` has the clients. Begin with stores/store.py, the interface that all other packages use: an object is created
   once, and an error or a timeout is the answer "unknown".

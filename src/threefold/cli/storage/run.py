@@ -28,7 +28,7 @@ def init(given: StorageInitOptions) -> None:
 
 
 def sftp_program(given: SftpProgramOptions) -> None:
-    text = files("threefold.storage").joinpath("sftp_program.py").read_text()
+    text = files("threefold.storage.stores.sftp").joinpath("sftp_program.py").read_text()
     if given.as_json:
         given.output.result({"program": text})
     else:

@@ -9,6 +9,8 @@ Below them, ssh_connection.py keeps one connection for each login, and notices a
 when stores/connecting allows it, checks the host's key and logs in. sftp_session.py sends the requests of packets.py,
 and limits the bytes in flight.
 
+sftp_program.py is threefold-sftp, which a rented server runs to keep what is deleted. It imports nothing of Threefold.
+
 The library asyncssh is slow to import. Other packages import only host_keys.py and sftp_failures.py at the top of a
 file.
 """
