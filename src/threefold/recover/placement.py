@@ -1,8 +1,20 @@
-"""Writes the snapshot and the log of a planned recovery into its folder, up to the start of the server."""
+"""Writes the snapshot and the log of a planned recovery into its folder, up to the start of the server.
+
+The restore_command selects the timeline to replay, instead of recovery_target_timeline. recovery_target_timeline would
+stay in force until a restart. Without it, PostgreSQL follows the latest timeline: it requests one history file after
+the other, until one is missing (timeline.c, findNewestTimeLine). It does so twice: before it reads WAL, to choose the
+timeline to replay; and at the promotion, to choose an unused number. The restore_command answers differently: in the
+first search it provides files up to the wanted timeline, in the second up to the last known one.
+
+PostgreSQL only checks whether these files exist, so empty ones suffice. At the first request for WAL, the command
+writes a file with the process id of the requesting process. That file marks the beginning of the second phase. A
+restarted server has another process id and begins with the first phase again.
+"""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Collection
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,9 +25,9 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.binaries import account
 from threefold.postgres.wal.record_search import WholeRecord
-from threefold.postgres.wal.timeline import CHOSEN_END, History, parse_history
+from threefold.postgres.wal.timeline import CHOSEN_END, History, history_name, parse_history
 from threefold.protect.production.recovery_marks import recovery_mark
-from threefold.recover.conf_overrides import HISTORY_MARKS
+from threefold.recover.conf_overrides import HISTORY_MARKS, REPLAYING
 from threefold.recover.files.files_moment import moment_of
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, SavedVerdict, editing_marker, read_marker
@@ -39,12 +51,37 @@ from threefold.recover.server_settings.outbound_connections import OutboundConne
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.server_settings.server_files import ServerFiles
 from threefold.recover.wal.stop_point import StopPoint
-from threefold.recover.wal.timeline_selection import restore_command
 from threefold.recover.wal.wal_feed import WalFeed, window_bytes
 from threefold.recover.wal.wal_files import BackgroundWal
 from threefold.storage.files.choice import Moment, moment_json
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
+
+
+def restore_command(*, snapshot: int, wanted: int, known: Collection[int], highest: int = 0) -> str:
+    """Build the restore_command that makes PostgreSQL replay the timeline ``wanted``, and then choose an unused one.
+
+    ``snapshot`` is the timeline of the snapshot. ``known`` has every timeline with a history file, also abandoned ones.
+    The new timeline is also above ``highest``, which may be of another part of the log.
+
+    For example, if 2 is wanted and 3 is known, the command hides the history of 3 before the replay, and provides it at
+    the promotion. PostgreSQL then replays timeline 2, and continues on 4.
+    """
+    between = [number for number in range(snapshot + 1, wanted) if number not in known]
+    later = range(wanted + 1, max([highest, *known]) + 1)
+    if not between and not later:
+        return "false"
+    cases = []
+    if between:
+        cases.append(f"{_names(between)}) : > %p;;")
+    if later:
+        cases.append(f'{_names(later)}) test "$(cat {REPLAYING} 2>/dev/null)" = $PPID && : > %p;;')
+    return f"case %f in {' '.join(cases)} *.history) false;; *) echo $PPID > {REPLAYING}; false;; esac"
+
+
+def _names(numbers: Collection[int]) -> str:
+    """Return a pattern for the shell's ``case`` that matches the history files of these timelines."""
+    return "|".join(history_name(number) for number in numbers)
 
 
 @dataclass

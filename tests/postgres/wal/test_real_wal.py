@@ -9,7 +9,6 @@ import pytest
 
 from tests.support.postgres.cluster import BOTH, Cluster, cluster
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal.awaited_records import AwaitedRecords
 from threefold.postgres.wal.layout import (
     PAGE_BYTES,
     first_boundary,
@@ -21,6 +20,7 @@ from threefold.postgres.wal.layout import (
     segment_start,
 )
 from threefold.postgres.wal.timeline import parse_history
+from threefold.protect.leader.group_commit import AwaitedRecords
 
 MB = 2**20
 LINE = re.compile(r"len \(rec/tot\):\s*\d+/\s*(\d+),.* lsn: ([0-9A-F/]+), prev ([0-9A-F/]+)")

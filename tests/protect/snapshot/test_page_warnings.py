@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from threefold.health.monitor.faults import of_damage
-from threefold.postgres.replication.checksum_failures import FailedFile, RelationDataFile, failed_files
+from threefold.postgres.replication.base_backup import FailedFile, RelationDataFile, failed_files
 from threefold.protect.snapshot.damaged_pages import KnownDamage, ServerDamage, with_relations
 from threefold.storage.vault.manifest import DamagedFile
 

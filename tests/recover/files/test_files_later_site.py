@@ -25,8 +25,7 @@ from tests.support.storage.written_versions import found_in
 from threefold.postgres.server.process import Server
 from threefold.protect.files.later.record import read_state
 from threefold.protect.files.wiring.agent_wiring import set_stores
-from threefold.recover.folder.running_mark import is_present
-from threefold.recover.folder.system_id import system_id
+from threefold.recover.folder.running_mark import is_present, system_id
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import NO_LIMIT, Horizon
 from threefold.storage.files.compaction import compact

@@ -37,7 +37,7 @@ from tests.support.waiting import until
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import find_binaries
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of
 from threefold.postgres.server.process import Server
 from threefold.recover.plan.targets import Latest, Position, Time
 from threefold.recover.point.protected_server import LeaderReport, ProtectedServer

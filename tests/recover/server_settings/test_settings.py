@@ -12,10 +12,10 @@ from tests.support.sites.recovery import RecordedProgress
 from threefold.postgres.server.accepted_settings import rejected_settings
 from threefold.postgres.server.process import Server
 from threefold.recover.conf_overrides import PROMOTED
+from threefold.recover.placement import restore_command
 from threefold.recover.postgresql_conf import conf_lines, effective, of_file, parse, trusts_local_users
 from threefold.recover.server_settings import local_settings, server_files
 from threefold.recover.server_settings.configure import take_out, write_files
-from threefold.recover.wal.timeline_selection import restore_command
 from threefold.storage.vault.server_record import (
     HbaRule,
     LogicalSlot,

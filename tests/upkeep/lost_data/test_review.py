@@ -18,7 +18,7 @@ from threefold.protect.reports.lost_data import DATABASE, KEY, Damage, read_inte
 from threefold.protect.reports.lost_data_signal import POLL_S, announce, keep_healed
 from threefold.recover.plan.recovery_log import open_quorum_log
 from threefold.recover.verify_stored import verify_stored
-from threefold.upkeep.lost_data.evidence import of_scrub, of_verification
+from threefold.upkeep.lost_data.daily_check import of_scrub, of_verification
 from threefold.upkeep.lost_data.integrity_findings import describe_gone, integrity_findings
 from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 

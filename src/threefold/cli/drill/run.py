@@ -32,8 +32,7 @@ from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
 from threefold.protect.components import Components, open_parts
-from threefold.recover.folder.running_mark import present
-from threefold.recover.folder.system_id import system_id
+from threefold.recover.folder.running_mark import present, system_id
 from threefold.settings.sections.drill_section import DEFAULT_PLAN
 from threefold.settings.sections.sections import Settings
 

@@ -24,7 +24,7 @@ from threefold.host.recovering.recovery_steps import RecoveryOutcome
 from threefold.host.recovering.start_at_boot import Boot, start_of_copy
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import iso_milliseconds
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of
 from threefold.protect.files.restoring.hold import on_lines
 from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.clusters import debian_clusters

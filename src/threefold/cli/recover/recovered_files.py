@@ -15,7 +15,7 @@ from threefold.host.recovering.files_step import FilesOutcome
 from threefold.host.up.up_lock import is_free
 from threefold.kernel.installation import in_image
 from threefold.kernel.output.words import plural, shown_path, size
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of
 from threefold.protect.files.restoring.restore_result import unstored_lines
 from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.recover.files.files_request import RecoveredSet

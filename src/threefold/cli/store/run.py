@@ -29,7 +29,7 @@ from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, StoreStatuses, read_store_statuses
 from threefold.storage.stores.store import Unknown, reported_room
 from threefold.storage.vault.chunk_store import Vault
-from threefold.upkeep.lost_data.evidence import of_scrub
+from threefold.upkeep.lost_data.daily_check import of_scrub
 from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 from threefold.upkeep.prune.merged_listing import StoreListing
 from threefold.upkeep.prune.prune_wiring import renewal_of

@@ -26,7 +26,7 @@ from threefold.recover.verify_stored import (
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import damage_text
-from threefold.upkeep.lost_data.evidence import of_verification
+from threefold.upkeep.lost_data.daily_check import of_verification
 from threefold.upkeep.lost_data.loss_review import record_failed_run, review
 
 

@@ -36,7 +36,7 @@ from threefold.kernel.version import version
 from threefold.postgres.conninfo import database_name
 from threefold.protect.components import Components, journal_of
 from threefold.protect.files.wiring.referenced_sets import referenced_sets
-from threefold.recover.folder.system_id import system_id
+from threefold.recover.folder.running_mark import system_id
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.drill_section import DEFAULT_PLAN, DrillPlan
 from threefold.settings.sections.sections import Settings

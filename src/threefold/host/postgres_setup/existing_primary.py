@@ -30,7 +30,7 @@ from threefold.postgres.sql import read_only_session
 from threefold.protect.components import active_site_reader, open_parts, primary_of
 from threefold.protect.primary.agent_links import STAND_IN
 from threefold.protect.primary.cluster_manager import Manager
-from threefold.recover.folder.system_id import system_id
+from threefold.recover.folder.running_mark import system_id
 from threefold.settings.home import Home
 
 _NAME: Final = "threefold up"  # never a standby's name: commits could wait for this connection

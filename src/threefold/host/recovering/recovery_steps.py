@@ -44,8 +44,7 @@ from threefold.recover.before.takeover_checks import refuse_during_switch, refus
 from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import Marker, read_marker
-from threefold.recover.folder.running_mark import present
-from threefold.recover.folder.system_id import system_id
+from threefold.recover.folder.running_mark import present, system_id
 from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.recover.plan.log_histories import HistoryChoice, WantedHistory
 from threefold.recover.plan.recovery_log import only_store

@@ -22,7 +22,7 @@ from threefold.kernel.installation import in_image, systemd_runs
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.recover.folder.lasting_place import temporary_parent
 from threefold.recover.folder.marker import read_marker

@@ -3,7 +3,7 @@
 `LogBound` takes one when the log would take too long to replay ([snapshot] max_replay). The leader has the end of the
 log in memory. Some minutes after it has begun to lead, it reads the snapshots and the last drill's rates, and remembers
 the position at which the log exceeds the limit. It reads them again at that position, and hourly while the log grows,
-so an idle system sends no request. recover/estimate/replay_limit.py has the rules.
+so an idle system sends no request. recover/estimate/current_estimate.py has the rules.
 
 `DatabaseHealer` takes one when the stores have lost data of the newest snapshot. The command sends what the stores
 lack, and then records that the database can be recovered again.
@@ -35,16 +35,16 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.lost_data import DATABASE, read_integrity
 from threefold.protect.reports.lost_data_signal import keep_healed
-from threefold.recover.estimate.current_estimate import snapshots_of
-from threefold.recover.estimate.estimate import Rates
-from threefold.recover.estimate.replay_limit import (
+from threefold.recover.estimate.current_estimate import (
     SnapshotAttempt,
     after_long_logs,
     all_attempts,
     allowed_log_bytes,
     pause_end,
     recent,
+    snapshots_of,
 )
+from threefold.recover.estimate.estimate import Rates
 from threefold.recover.plan.replay_plan import segment_begin
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary

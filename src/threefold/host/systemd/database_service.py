@@ -37,7 +37,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import lasting_path, systemd_runs
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.server.data_folders import links
-from threefold.postgres.server.postmaster import Postmaster, postmaster_of
+from threefold.postgres.server.pid_file import Postmaster, postmaster_of
 from threefold.postgres.server.process import Server
 from threefold.recover.folder.lasting_place import temporary_parent
 from threefold.recover.machine.clusters import Cluster

@@ -27,8 +27,7 @@ import psutil
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.postgres.binaries import Binaries, ServerAccount, account
-from threefold.postgres.server.pid_file import read_pid_file
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of, read_pid_file
 from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.postgres.wal.layout import SEGMENT_BYTES_DEFAULT, check_segment_size
 

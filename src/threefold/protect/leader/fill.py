@@ -14,6 +14,12 @@ may be that of a writer who has lost the name to another. So it is copied only i
 a joining store while the old three stores can still decide the name.
 
 Stray files are recognised among the listed keys, and so is a listing that lacks objects (stores/strays.py).
+
+The application's files have rules of their own: which seals to copy, and how to fence agents. Every object under
+``files/`` but a seal is copied from any store. For an entry, that has the effect of a delayed request of its writer. A
+seal on one store may share its slot with a confirmed entry on the other two, and a second copy of the seal would hide
+that entry. So it is copied if two sources hold a seal, or if all have answered and none has the entry. In the second
+case, a joining store gets it with the last pass, when the old stores can confirm no more entries.
 """
 
 from __future__ import annotations
@@ -21,14 +27,19 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
+from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import Damaged, Fenced
 from threefold.kernel.machine.resources import is_memory_short
-from threefold.protect.leader.fill_files import JOURNAL, slot_copy
 from threefold.protect.leader.leader_context import LeaderContext
+from threefold.storage.files import set_keys
+from threefold.storage.files.journal_writer import fence
+from threefold.storage.files.set_objects import is_seal
+from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.kinds import Care, has_key_form, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.bundles import entries_in
@@ -49,6 +60,8 @@ from threefold.storage.stores.strays import is_stray, omitted_key
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.verification import verify_object
 
+JOURNAL = f"{set_keys.PREFIX}/{set_keys.JOURNAL}/"
+
 _SUCCESSION = re.compile(r"documents/successions/\d+")
 
 Sizes = Mapping[str, int]  # one source's listing
@@ -59,6 +72,41 @@ _FILLED = prefixes_with(Care.FILL)
 # A joining store (store_replacement.py) may get the prefixes in AHEAD at any time. The last pass copies those in LAST.
 AHEAD = prefixes_with(Care.JOIN_EARLY)
 LAST = prefixes_with(Care.JOIN)
+
+
+async def slot_copy(
+    key: str, source: ObjectStore, sources: Sequence[ObjectStore], keyring: Keyring, *, settled_only: bool
+) -> bytes | Gone | Unknown | None:
+    """Return the entry or seal that the filled store should get for a slot of the files' journal.
+
+    ``source`` lists the slot. If it holds a seal, the other ``sources`` decide, as the module's docstring explains.
+    Returns None if the seal has to wait for the last pass, and Unknown if too few stores answer. Raises Damaged for a
+    damaged object.
+    """
+    body = await source.read(key)
+    if not isinstance(body, bytes) or not is_seal(key, body, keyring):
+        return body
+    others = await asyncio.gather(*(each.read(key) for each in sources if each is not source))
+    copies = [each for each in others if isinstance(each, bytes)]
+    if any(len(each) == len(body) for each in copies):  # all seals have one size, and entries are longer
+        return body
+    if copies:
+        return copies[0]  # the entry, which the caller verifies
+    if len(others) < QUORUM - 1 or any(isinstance(each, Unknown) for each in others):
+        return Unknown("a store does not answer")
+    return None if settled_only else body
+
+
+async def fence_sets(staying: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+    """Fence the journal of every set of files, so that the files agents learn of the replacement of a store.
+
+    This ends every run that began before the replacement was announced. An agent checks the membership once for each
+    run. So afterwards each confirmed entry and its packs are either on a store that stays already, where the last pass
+    finds them, or are written to both of them. Raises Unavailable or Damaged.
+    """
+    for name in await stored_sets(staying):
+        with suppress(Fenced):  # by a run that began after the announcement
+            await fence(SetStores(staying, keyring, clock, name))
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,7 +5,7 @@ The order of the steps is the safety argument (docs/adr/0009-replace-a-store.md)
 1. While the old three stores still vote, most of the data is copied and then read back. Data that this pass misses does
    no harm.
 2. An epoch begins the middle membership, which consists of the two stores that stay. Its notice is written to both.
-3. A leader of the middle fences the files agents (fill_files.py), and copies once more. Only this pass counts, because
+3. A leader of the middle fences the files agents (fill.py), and copies once more. Only this pass counts, because
    now nothing can settle that the two stores do not hold.
 4. The new store gets its ``format`` object, and another epoch ends the middle.
 5. The next leader copies the newest entries, which both passes leave out (quorum/deferred_entries.py).
@@ -36,8 +36,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.report import Report
-from threefold.protect.leader.fill import AHEAD, LAST, DocumentRule, fill
-from threefold.protect.leader.fill_files import fence_sets
+from threefold.protect.leader.fill import AHEAD, LAST, DocumentRule, fence_sets, fill
 from threefold.protect.leader.log_init import admit
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import put_announcement

@@ -19,7 +19,7 @@ from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.parsing.json_records import Mandatory, reader_of
-from threefold.postgres.replication.checksum_failures import FailedFile, RelationDataFile
+from threefold.postgres.replication.base_backup import FailedFile, RelationDataFile
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.beacons import Beacon
 from threefold.storage.stores.store import ObjectStore

@@ -27,7 +27,7 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.output.user_shell import as_owner
 from threefold.kernel.output.words import shown_path
 from threefold.postgres.binaries import ServerAccount, find_binaries, major_of
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of
 from threefold.postgres.server.process import chown_tree
 from threefold.protect.files.sources.mounts import ends_with_container
 from threefold.recover.conf_overrides import HISTORY_MARKS, PROMOTED, REPLAYING

@@ -3,6 +3,8 @@
 The sign is a bound abstract socket of Linux: all users see it, and it vanishes with its process. Other operating
 systems have none. A process that shows a sign also sends a datagram to the one that watches for it, because a short
 recovery can begin and end between two looks at the sign.
+
+A drill and a recovery of the same system find each other by its `system_id`.
 """
 
 from __future__ import annotations
@@ -14,8 +16,19 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, Literal
 
+from threefold.protect.components import Components
+
 Work = Literal["recover", "drill"]
 _WATCHER: Final = "-watcher"
+
+
+def system_id(parts: Components) -> str:
+    """Return a short id that identifies the system on this machine, derived from its name and its stores.
+
+    The id is keyed, so that other users of the machine cannot occupy it in advance.
+    """
+    places = sorted(f"{store.endpoint} {store.url}" for store in parts.settings.store if store.name in parts.stores)
+    return parts.keyring.subkey(f"machine {parts.settings.system.name} {places}", parts.keyring.founding)[:5].hex()
 
 
 @contextmanager

@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.user_shell import calling_shell
-from threefold.postgres.server.postmaster import postmaster_of
+from threefold.postgres.server.pid_file import postmaster_of
 from threefold.recover.folder.marker import has_marker
 from threefold.recover.postgresql_conf import of_file, parse
 

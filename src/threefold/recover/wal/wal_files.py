@@ -137,7 +137,7 @@ async def _place(
     """Write the history files and the log into ``pg_wal``, and return the scan that has seen the log.
 
     The segments are not synced. ``newest`` is the timeline to replay: the history files of later ones are left out,
-    because PostgreSQL would follow them (timeline_selection.py). ``enough`` can end the fetch before ``end``, and
+    because PostgreSQL would follow them (recover/placement.py). ``enough`` can end the fetch before ``end``, and
     ``feed`` can slow it down.
     """
     pg_wal = into / "pg_wal"

@@ -49,7 +49,7 @@ _LOG_REMEDY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class LossEvidence:
-    """What a command has found (evidence.py).
+    """What a command has found (daily_check.py).
 
     ``lost`` has, by subject, the keys of which no store had an intact copy. ``results`` is recorded as it is.
     ``replaces`` names the commands whose earlier results it has checked again. With ``is_complete``, it has read every

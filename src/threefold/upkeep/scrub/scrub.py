@@ -8,13 +8,15 @@ that is not listed counts as missing only after the store reported it absent by 
 
 ``repair`` handles one store. It checks only the objects that this store lists differently from the others, and those
 that the last scrub found damaged there. That makes it fast. ``verify`` handles the suspects of a spot check.
+
+When objects are lost on all stores, `newest_point` finds the newest recovery point that is still available.
 """
 
 from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -31,6 +33,7 @@ from threefold.storage.kinds import kind_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import EarlierPart, Piece
+from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
 from threefold.storage.quorum.recovery_reader import Extent, agreed_format, read_extent
@@ -48,7 +51,6 @@ from threefold.storage.vault.stored_copy_records import read_copy_records
 from threefold.upkeep.prune.merged_listing import ListedCopies, holdings, union
 from threefold.upkeep.prune.pruned_sets import NeededFiles
 from threefold.upkeep.prune.replay_needs import WalNeeds
-from threefold.upkeep.scrub.lost_objects import RecoveryPoint, newest_point
 from threefold.upkeep.scrub.repair import NO_SOURCE, Defect, Repairer
 from threefold.upkeep.scrub.repair_plan import IN_A_SEGMENT, LogFacts, position_of, prefix_of
 from threefold.upkeep.scrub.scrub_record import (
@@ -66,6 +68,64 @@ _MAX_UNREPAIRED: Final = 16  # suspects: they stay suspects, and would otherwise
 _MAX_CACHE_AGE_S: Final = 60.0  # for the marks and delete intents of prune, and the objects that snapshots need
 
 _KEPT_STARTS: Final = 3  # slot 0 of the newest epochs is never trimmed (quorum/trim.py)
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPoint:
+    """A state that can be recovered: ``snapshot``, replayed up to ``lsn``."""
+
+    snapshot: str
+    lsn: Lsn
+
+
+def newest_point(
+    snapshots: Mapping[str, Summary],
+    packs_of: Mapping[str, Collection[str]],
+    lost: Collection[str],
+    pieces: Sequence[Piece],
+    segment_bytes: int,
+) -> RecoveryPoint | None:
+    """Return the newest point that can be recovered without the ``lost`` objects, or None if there is none.
+
+    A snapshot counts if none of its packs is lost and its log reaches the end of its backup. It can be replayed up to
+    the first lost segment. ``packs_of`` holds the pack keys of each snapshot with a readable manifest, and ``pieces``
+    the pieces of all parts of the log. A point in a later part is newer, whatever its LSN.
+    """
+    points = []
+    for name, packs in packs_of.items():
+        if not set(packs).isdisjoint(lost):
+            continue
+        snapshot = snapshots[name]
+        own = [piece for piece in pieces if part_of(piece.timeline) == snapshot.part]
+        end = own[-1].end if own else Lsn(0)
+        holes = sorted(_holes(lost, own, segment_bytes))
+        reach = next((start for start, stop in holes if stop > snapshot.wal_begin), end)
+        if snapshot.is_single:
+            reach = min(reach, snapshot.stop)
+        if reach >= snapshot.stop:
+            points.append(RecoveryPoint(name, Lsn(reach)))
+
+    def age(point: RecoveryPoint) -> tuple[int, Lsn, Lsn]:
+        """Return the sort key by which the newest point is the greatest."""
+        snapshot = snapshots[point.snapshot]
+        return snapshot.part, point.lsn, snapshot.stop
+
+    return max(points, key=age, default=None)
+
+
+def _holes(lost: Collection[str], pieces: Sequence[Piece], segment_bytes: int) -> list[tuple[int, int]]:
+    """Return the byte ranges of the log that only lost segments held."""
+    holes = []
+    for key in lost:
+        found = object_keys.segment_of(key)
+        if found is None:
+            continue
+        timeline, start = found[0], found[1] * segment_bytes
+        for piece in pieces:
+            one, two = max(piece.start, start), min(piece.end, start + segment_bytes)
+            if piece.timeline == timeline and one < two:
+                holes.append((int(one), int(two)))
+    return holes
 
 
 @dataclass(frozen=True, slots=True)

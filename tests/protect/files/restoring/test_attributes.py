@@ -18,7 +18,7 @@ from threefold.protect.files.restoring.files_restore import Existing, Restored, 
 from threefold.protect.files.sources import folder_source, mounts
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import parse_mounts
-from threefold.protect.files.storing import reviews
+from threefold.protect.files.storing import keeper
 from threefold.storage.files import extended_attributes
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.file_version import Flag
@@ -112,7 +112,7 @@ async def test_a_held_back_feature_is_named_and_the_attributes_follow(
     async def gate(_: object) -> str:
         return "".join(reasons)
 
-    monkeypatch.setattr(reviews, "_REVIEW_S", 0.01)
+    monkeypatch.setattr(keeper, "_REVIEW_S", 0.01)
     async with keeping(stores, root, gate=gate, waits=False, scan_s=3600) as running:
         done = await _restore(stores, early := root.with_name("early"))
         assert ((early / "in/shared").stat().st_mode & 0o777, done.without_attributes.count) == (0o600, 2)

@@ -18,8 +18,7 @@ from threefold.features.drill.workspace import Workspace, already_running
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
-from threefold.recover.folder.running_mark import is_present
-from threefold.recover.folder.system_id import system_id
+from threefold.recover.folder.running_mark import is_present, system_id
 from threefold.settings.sections.drill_section import DEFAULT_PLAN
 
 

@@ -3,6 +3,9 @@
 The agent keeps one connection to the primary (primary_link.py), and one `Keeper` for each set (keeper.py). It confirms
 the lowest position that the keepers of the watched sets allow. A watched set without a keeper, as after an error,
 allows none, so commits wait. A set that is only scanned never delays a commit.
+
+`LineFigures` chooses what the agent's beacon says about the line. Each change of a figure costs a write to every store.
+So a short upload shows none, and a long one changes them rarely.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from math import inf
 from typing import Final
 
 from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, UnknownMasterKey
@@ -21,7 +25,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report, log_event
 from threefold.postgres.host_choice import Superseded
-from threefold.protect.files.reporting.line_figures import LineFigures
 from threefold.protect.files.reporting.set_observations import SetObservations
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
@@ -42,6 +45,10 @@ from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.stores.copy_order import are_arriving, awaited_bytes
 from threefold.storage.terms import SPARSE_BEACON_S
 
+_FIRST_AFTER_S: Final = 2.0
+_PERIOD_S: Final = 10.0
+_NOTABLE_CHANGE: Final = 0.3  # of the rate
+
 _RECONNECT_S: Final = (0.1, 1.0)
 _SUCCESSOR_S: Final = 30.0  # an agent that starts beside another one usually replaces it within this time
 _LONG_ATTEMPT_S: Final = 4.0
@@ -53,6 +60,33 @@ _BEACON_TRUSTED_S: Final = 4.0  # another site needs longer to take over from a 
 
 # The primary's connection string; None while this agent must not work, because its site is not the active one.
 Where = Callable[[], Awaitable[str | None]]
+
+
+class LineFigures:
+    """The ``awaited_bytes`` and the ``rate`` for `AgentStatus`."""
+
+    def __init__(self) -> None:
+        self.awaited_bytes = 0
+        self.rate = 0
+        self._due_at = inf
+        self._commits_wait = False
+
+    def update(self, awaited_bytes: int, rate: float, now: float, *, has_backlog: bool) -> None:
+        """Take the line's present figures, if they are due. Third copies alone are not reported."""
+        commits_wait = bool(awaited_bytes)
+        if not commits_wait:
+            self.awaited_bytes = 0
+        if not commits_wait and not has_backlog:
+            self.rate = 0
+            self._due_at = inf
+        elif self._due_at == inf or (commits_wait and not self._commits_wait):
+            self._due_at = now + _FIRST_AFTER_S
+        elif now >= self._due_at:
+            self._due_at = now + _PERIOD_S
+            self.awaited_bytes = awaited_bytes
+            if commits_wait or abs(rate - self.rate) > _NOTABLE_CHANGE * self.rate:
+                self.rate = round(rate)
+        self._commits_wait = commits_wait
 
 
 class Agent:

@@ -11,6 +11,10 @@ before the run has no event, so nothing is confirmed before the first scan of th
 
 Two other tasks read and upload files without making confirmations wait. One stores the backlog (change_intake.py), and
 one the *deferred* files, which stay open or are busy (set_observations.py).
+
+`review_regularly` checks two facts that change without a file event, and after which unchanged files may need new
+versions. One is whether every process knows the format for extended attributes. The other is whether the set is a
+container's volume.
 """
 
 from __future__ import annotations
@@ -23,7 +27,9 @@ from dataclasses import dataclass
 from typing import Final, TypeVar
 
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.features import Feature
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.report import log_event
 from threefold.protect.files.reporting.set_observations import SetObservations
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.holes import FileNamer
@@ -34,7 +40,6 @@ from threefold.protect.files.storing.change_intake import ChangeBacklog, Intake
 from threefold.protect.files.storing.healer import Healer
 from threefold.protect.files.storing.recorder import JournalRecorder, Lane, SetProgress, begin_recording
 from threefold.protect.files.storing.reporter import Reporter
-from threefold.protect.files.storing.reviews import look_for_containers, may_store_attributes, review_regularly
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus, files_failure
@@ -55,6 +60,8 @@ _DEFERRED_PAUSE: Final = (4, 60.0)
 
 
 T = TypeVar("T")
+
+_REVIEW_S: Final = 300.0
 
 
 @dataclass(slots=True)
@@ -500,3 +507,29 @@ class Keeper:
         return SetProgress(
             min(positions), pending + len(unreadable), min(each.earliest_us for each in stamps), unstored
         )
+
+
+async def may_store_attributes(protected: ProtectedSet, *, warn: bool = False) -> bool:
+    """Ask whether the feature for files' extended attributes may be used. With ``warn``, log a refusal."""
+    reason = await protected.gate(Feature.FILE_ATTRIBUTES)
+    if reason and warn:
+        event = "the ACLs and extended attributes of files are not stored yet"
+        log_event(event, level="warning", set=protected.name, reason=reason, hint="threefold upgrade check")
+    return not reason
+
+
+async def look_for_containers(protected: ProtectedSet) -> bool:
+    """Check whether the set is a container's volume, and return whether that was found only now."""
+    source = protected.source
+    return isinstance(source, FolderSource) and await asyncio.to_thread(source.look_for_containers)
+
+
+async def review_regularly(protected: ProtectedSet, stored: StoredFiles, observer: Observer) -> None:
+    """Request a scan when extended attributes may be stored at last, or a container has mounted the set."""
+    while True:
+        await protected.stores.clock.sleep(_REVIEW_S)
+        if stored.takes_attributes is False and await may_store_attributes(protected):
+            stored.takes_attributes = True
+            observer.scan_soon()
+        if await look_for_containers(protected):
+            observer.scan_soon()
