@@ -21,8 +21,8 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
+from threefold.features.drill.copy_integrity import run_amcheck
 from threefold.kernel.errors import Damaged
-from threefold.recover.amcheck import run_amcheck
 from threefold.recover.plan.targets import Latest
 
 pytestmark = pytest.mark.slow

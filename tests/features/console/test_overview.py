@@ -23,7 +23,7 @@ from tests.features.console.states import (
 from tests.support.statuses import NOW, stalled_agent, status_of
 from threefold.features import console
 from threefold.features.console.console_visit import TEMPLATES
-from threefold.features.console.pages import overview_facts, overview_page, systems_page
+from threefold.features.console.pages import overview_page, systems_page
 from threefold.features.console.pages.overview_flow import picture_of
 from threefold.features.console.pages.overview_page import charts_of
 from threefold.features.console.shown_systems import CURRENT_S
@@ -155,7 +155,7 @@ def test_messages_and_table_names_stay_text_and_a_viewer_gets_no_action() -> Non
 
 def test_the_worst_system_is_first_and_an_unmeasured_one_claims_nothing() -> None:
     statuses = {"a": status_of(), "b": status_of(silent=("S3",)), "d": GOING_ON, "e": NOBODY_SAVES}
-    rows = [systems_page.row_of(replace(each, system=name), overview_facts.UNKNOWN) for name, each in statuses.items()]
+    rows = [systems_page.row_of(replace(each, system=name), overview_page.UNKNOWN) for name, each in statuses.items()]
     html = _html("systems_live.html", systems_page.context_of([*rows, systems_page.SystemRow("c")]))
     shown = [re.findall(r'(?:<bdi>|class="pill[^"]*">)(\w+)', row)[:2] for row in html.split("<tr>")[2:]]
     assert shown == [["e", "Nobody"], ["d", "Unprotected"], ["b", "Degraded"], ["a", "Protected"], ["c", "Measuring"]]

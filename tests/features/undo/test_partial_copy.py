@@ -12,7 +12,7 @@ from tests.support.postgres.cluster import BOTH
 from tests.support.undo.site import SILENT, records_site
 from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.live_view import LiveView, read_login
-from threefold.features.undo.past import partial_copy
+from threefold.features.undo.past import past_copy as partial_copy
 from threefold.features.undo.undo_session import LiveDatabase
 from threefold.recover.snapshot import preparation
 

@@ -11,7 +11,7 @@ OTHER_PROGRAMS = {
     "threefold/recover/machine/offer.py",
     "threefold/recover/replay/selected_databases.py",
     "threefold/recover/server_settings/server_files.py",
-    "threefold/recover/amcheck.py",
+    "threefold/features/drill/copy_integrity.py",
     "threefold/features/managed_database/schema/dump.py",
     "threefold/kernel/version.py",
     "threefold/features/drill/commands.py",

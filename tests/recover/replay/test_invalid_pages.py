@@ -7,7 +7,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
 from tests.support.undo.site import SILENT, records_site
-from threefold.features.undo.past import partial_copy
+from threefold.features.undo.past import past_copy
 from threefold.kernel.errors import Damaged
 
 pytestmark = pytest.mark.slow
@@ -24,7 +24,7 @@ async def lose_a_page(here):
 
 
 async def test_a_lost_page_of_a_restored_table_is_an_error(monkeypatch):
-    monkeypatch.setattr(partial_copy, "SPARE_BYTES", 0)
+    monkeypatch.setattr(past_copy, "SPARE_BYTES", 0)
     settings = {"full_page_writes": "off", "autovacuum": "off", "log_min_messages": "error", "logging_collector": "on"}
     async with records_site(prepare=lose_a_page, wal_segment_size=2**20, settings=settings) as here:
         await here.sql("DELETE FROM lost WHERE id = 1")

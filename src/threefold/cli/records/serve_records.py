@@ -16,7 +16,7 @@ from threefold.cli.shared.output import Output
 from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_session import RoleLogin
 from threefold.features.undo.undo_wiring import open_records
-from threefold.features.undo.web import records_access, records_app, records_jobs
+from threefold.features.undo.web import records_app, records_jobs
 from threefold.features.undo.web.records_jobs import OnDemandService
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.host.systemd.notify import notify_ready
@@ -37,7 +37,7 @@ async def _serve(given: RecordsServeOptions) -> None:
     settings, listen, api_only = given.settings, given.listen, given.api_only
     database = given.database or (database_name(settings.records.dsn) if settings.records.dsn else None)
     page_path = None if api_only else secrets.token_hex(16)
-    keys = records_access.AccessSecrets(page_path, _api_token(settings, database, given.output, required=api_only))
+    keys = records_app.AccessSecrets(page_path, _api_token(settings, database, given.output, required=api_only))
     service = _service(given, database)
     runner = records_jobs.JobRunner(service, SystemClock(), log_event, database)
     operator = f"{psutil.Process().username()}@{socket.gethostname()} (pages)"
@@ -88,7 +88,7 @@ def _api_token(settings: Settings, database: str | None, output: Output, *, requ
             raise BadInput("the API must be limited to one database", hint=hint)
         output.note(f"the API for the CRM is off; to turn it on, {hint}")
         return None
-    return records_access.checked_token(settings.secret(reference))
+    return records_app.checked_token(settings.secret(reference))
 
 
 def _announce(output: Output, url: str, page_path: str | None) -> None:

@@ -11,7 +11,7 @@ from threefold.cli.records.options import WatchOptions
 from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
 from threefold.features.cost.price_table import terms_of
-from threefold.features.undo.alerts.alert_rules import AlertRules
+from threefold.features.undo.alerts.change_detector import AlertRules
 from threefold.features.undo.alerts.log_watcher import WATCHING, WatchHealth, WatchSetup, watch_log
 from threefold.features.undo.live_database import audit_trail, live_database
 from threefold.features.undo.undo_health import MassChangeSender

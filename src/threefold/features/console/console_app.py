@@ -28,7 +28,6 @@ from threefold.features.console.pages import (
     copy_page,
     drills_page,
     files_page,
-    jobs_page,
     overview_page,
     plan_page,
     points_page,
@@ -62,7 +61,7 @@ _PAGES: Final = (
     files_page,
     stores_page,
     action_page,
-    jobs_page,
+    action_page,
 )
 
 _MIN_PAUSE_S: Final = 1.0

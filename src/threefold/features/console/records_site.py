@@ -16,7 +16,7 @@ from threefold.features.undo.past.past_folders import remove_abandoned
 from threefold.features.undo.records_results import WriteReport
 from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_wiring import open_records, past_copies_folder
-from threefold.features.undo.web import records_access, records_app
+from threefold.features.undo.web import records_app
 from threefold.features.undo.web.records_jobs import JobRunner, OnDemandService, RecordsJob, error_json
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
@@ -87,7 +87,7 @@ def add_api(console: RunningConsole, database: str) -> None:
     if not (settings.records_token and database):
         hint = "see docs/reference/records-api.md"
         raise BadInput("[records] token and a database are required for --with-records-api", hint=hint)
-    secrets = records_access.AccessSecrets(None, records_access.checked_token(settings.secret(settings.records_token)))
+    secrets = records_app.AccessSecrets(None, records_app.checked_token(settings.secret(settings.records_token)))
     api = records_app.create_app(
         records_of(console, system, database).of_operators, secrets, system=system.name, operator=""
     )

@@ -3,21 +3,35 @@
 A table's checksum is the sum of its rows' 64-bit hashes, so it is independent of their order. Computing it reads every
 value, also those in TOAST tables, and PostgreSQL verifies each page that it reads. A foreign key is checked with the
 query by which PostgreSQL validates one: the constraint alone proves nothing, because triggers can be disabled.
+
+PostgreSQL's pg_amcheck checks the structure of indexes and rows. It needs the extension ``amcheck`` in a database and
+is skipped without it. Installing the extension changes the database, so this is done only in the temporary copy of a
+recovery drill.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
+import subprocess
+import tempfile
 from collections.abc import Sequence
+from pathlib import Path
 from typing import Final
 
 import psycopg
+from psycopg.conninfo import conninfo_to_dict
 
 from threefold.features.drill.drill_copy import Connection, DrillCopy, rows_of
 from threefold.features.drill.drill_result import DrillCheck, ForeignKeyResult, IntegrityResult, TableResult
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import first_line
-from threefold.recover.amcheck import run_amcheck
+from threefold.postgres.binaries import Binaries
+
+_CHECK_LINES_KEPT: Final = 20
+_FOUND_DAMAGE: Final = 2  # pg_amcheck exits with 1 if it cannot check
+
 
 _NAMED: Final = 5  # problems in a summary
 _TABLES: Final = """\
@@ -51,6 +65,52 @@ _CLOSED: Final = """\
 SELECT datname FROM pg_database WHERE NOT datallowconn AND NOT datistemplate OR datconnlimit = -2 ORDER BY 1"""
 _FEATURES: Final = """\
 SELECT EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'), current_setting('data_checksums') = 'on'"""
+
+
+async def run_amcheck(dsn: str, binaries: Binaries | None, *, install: bool) -> str:
+    """Check the tables and indexes of all databases of a running server with pg_amcheck.
+
+    Returns ``passed``, or the reason why the check did not cover every database. ``install`` creates the extension
+    amcheck where it is missing. Raises Damaged if pg_amcheck fails.
+    """
+    if binaries is not None:
+        with contextlib.suppress(NotFound):
+            return await asyncio.to_thread(_run_pg_amcheck, binaries.program("pg_amcheck"), dsn, install=install)
+    return "pg_amcheck is not installed"
+
+
+def _run_pg_amcheck(program: Path, dsn: str, *, install: bool) -> str:
+    """Run the pg_amcheck program, and turn its output into the result or the error of `run_amcheck`.
+
+    The program gets the password in a file that only this user can read, not in its arguments.
+    """
+    parts = {name: str(value) for name, value in conninfo_to_dict(dsn).items()}
+    password = parts.pop("password", "")
+    with tempfile.NamedTemporaryFile("w") as passwords:
+        escaped = password.replace("\\", "\\\\").replace(":", "\\:")
+        passwords.write(f"*:*:*:*:{escaped}\n")
+        passwords.flush()
+        environment = {"LC_ALL": "C", "PGPASSFILE": passwords.name}
+        options = ["--all", "--no-password"]
+        if install:
+            options.append("--install-missing")
+        where = [f"--maintenance-db={parts.get('dbname', 'postgres')}"]
+        for flag, name in (("--host", "host"), ("--port", "port"), ("--username", "user")):
+            if name in parts:
+                where.append(f"{flag}={parts[name]}")
+        result = subprocess.run(
+            [program, *options, *where], env=environment, capture_output=True, text=True, check=False, cwd="/"
+        )
+    output = (result.stdout + result.stderr).strip().splitlines()
+    shown = "; ".join(output[:_CHECK_LINES_KEPT])
+    if result.returncode == _FOUND_DAMAGE:
+        raise Damaged(f"pg_amcheck found damage: {shown}", hint="recover from an earlier snapshot, and compare")
+    skips_all = any("no relations to check" in line for line in output)
+    if skips_all or (result.returncode == 0 and any("skipping database" in line for line in output)):
+        return "not every database has the extension amcheck"
+    if result.returncode != 0:  # damage can also end the server, so this does not count as a skipped check
+        raise Damaged(f"pg_amcheck did not finish: {shown}", hint="see the server's log")
+    return "passed"
 
 
 class _Findings:

@@ -14,8 +14,7 @@ from threefold.features.failover.agent_deps import AgentDeps, AgentSite
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
 from threefold.features.failover.site_agent import SiteAgent
-from threefold.features.failover.switching.files_agents import FilesAgents
-from threefold.features.failover.switching.site_files import SiteFiles, SiteSet
+from threefold.features.failover.switching.site_files import FilesAgents, SiteFiles, SiteSet
 from threefold.features.failover.switching.standby_manager import StandbyManager
 from threefold.features.failover.switching.switch import SwitchDeps
 from threefold.features.standby.files_copy import FilesCopy

@@ -38,9 +38,8 @@ from threefold.features.undo.tables import DatabaseCatalog, UserTable, reachable
 from threefold.features.undo.typed_keys import check_keys
 from threefold.features.undo.undo_session import LiveDatabase, NeedsLogin, RoleLogin, UndoSession
 from threefold.features.undo.write.gone_files import GoneFiles
-from threefold.features.undo.write.rights import check_rights
 from threefold.features.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
-from threefold.features.undo.write.write_preparation import WriteScope
+from threefold.features.undo.write.write_preparation import WriteScope, check_rights
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso

@@ -5,7 +5,6 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.features.console.actions import (
-    drill_action,
     go_on,
     recover_actions,
     recover_application,
@@ -21,7 +20,7 @@ _ALL: Final[list[ConsoleAction]] = [
     *recover_application.ACTIONS,
     *switch_actions.ACTIONS,
     *go_on.ACTIONS,
-    *drill_action.ACTIONS,
+    *recover_actions.DRILL_ACTIONS,
     *scrub_actions.ACTIONS,
     *restore_file.ACTIONS,
 ]

@@ -1,10 +1,14 @@
-"""The preview of an action, and its start. The browser sends only fields: the console makes the command."""
+"""The pages of an action: its preview, its start as a job, and the progress and result of that job.
+
+The browser sends only fields: the console makes the command. The list of the jobs is the system's audit trail.
+"""
 
 from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any, Final
 
 from starlette.responses import Response
 
@@ -15,6 +19,8 @@ from threefold.features.console.jobs.job_record import ID, ConsoleJob, command_t
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 
 _OWN_FIELDS = ("job", "shown", "name", "consent")
+
+_PAGE_SIZE: Final = 50
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,4 +117,48 @@ def _page(visit: Visit, prepared: _Prepared, error: ThreefoldError | None = None
 ROUTES = [
     route(f"{SYSTEM}/actions/{{action}}", _preview),
     route(f"{SYSTEM}/actions/{{action}}", _start, "POST"),
+]
+
+
+async def _list_jobs(visit: Visit) -> Response:
+    jobs, before = visit.console.jobs.of_system(visit.system.name), visit.request.query_params.get("before")
+    jobs = [job for job in jobs if not before or job.started < before]
+    more = jobs[_PAGE_SIZE - 1].started if len(jobs) > _PAGE_SIZE else ""
+    template = "jobs_list.html" if "x-part" in visit.request.headers else "jobs.html"
+    return visit.page(template, jobs=jobs[:_PAGE_SIZE], more=more, before=before, now=visit.console.clock.now())
+
+
+async def _show_job(visit: Visit) -> Response:
+    job = _requested_job(visit)
+    action = ACTIONS.get(job.action)
+    return visit.page("job.html", **_job_context(visit, job), back=action.page if action else "/jobs")
+
+
+async def _progress(visit: Visit) -> Response:
+    context = _job_context(visit, _requested_job(visit))
+    if context["end"]:
+        visit.system.expire()
+    return Response(headers={"x-reload": "1"}) if context["end"] else visit.page("job_progress.html", **context)
+
+
+async def _cancel(visit: Visit) -> Response:
+    job = _requested_job(visit)
+    visit.console.jobs.cancel(job)
+    return visit.redirect(f"/jobs/{job.id}")
+
+
+def _requested_job(visit: Visit) -> ConsoleJob:
+    return visit.console.jobs.get(visit.system.name, visit.request.path_params["job"])
+
+
+def _job_context(visit: Visit, job: ConsoleJob) -> dict[str, Any]:
+    end = job.end()  # before the output, which is complete then
+    return {"job": job, "end": end, "output": job.output(), "seconds": job.seconds(visit.console.clock.now())}
+
+
+JOB_ROUTES = [
+    route(f"{SYSTEM}/jobs", _list_jobs),
+    route(f"{SYSTEM}/jobs/{{job}}", _show_job),
+    route(f"{SYSTEM}/jobs/{{job}}/progress", _progress),
+    route(f"{SYSTEM}/jobs/{{job}}/cancel", _cancel, "POST"),
 ]

@@ -1,13 +1,16 @@
 """The overview of one system, and its state in the frame of every page.
 
 The charts of the commit wait and the lag come from the history in the leader's beacon.
+
+The list of the systems shows the same four facts: the data at risk, the last snapshot, the time to recover and the last
+drill.
 """
 
 from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
 from starlette.responses import Response
@@ -15,21 +18,23 @@ from starlette.responses import Response
 from threefold.features.console.console_visit import SYSTEM, Visit, route
 from threefold.features.console.console_words import uncommon_terms
 from threefold.features.console.next_action import offers_for, seems_lost, with_cause_first
-from threefold.features.console.pages import overview_facts as facts
 from threefold.features.console.pages.overview_flow import milliseconds, picture_of
 from threefold.features.console.shown_systems import ShownSystem
+from threefold.features.drill.drill_health import DrillStatus, drill_lines
 from threefold.features.failover import failover_health
 from threefold.features.registered import FEATURES
 from threefold.features.undo.undo_health import Watcher, watcher_lines, watcher_of
 from threefold.health.facts.fact_table import Snapshots
 from threefold.health.status import status_words
+from threefold.health.status.recovery_outlook import basis, long_log, outlook_by_leader
 from threefold.health.status.setup_list import setup_list
-from threefold.health.status.status_lines import SetupItem
+from threefold.health.status.status_lines import SetupItem, Tone
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.remedy import Remedy, steps_of
 from threefold.kernel.output.words import duration
 from threefold.protect.reports.wait_history import STEP_S, History
+from threefold.recover.estimate.estimate import about
 
 HEIGHT: Final = 100
 _SPANS: Final = (15, 30, 60, 90)  # in steps; a chart has the shortest one that holds the history
@@ -40,6 +45,75 @@ _MIN_LAG_SCALE_S: Final = 1.0
 _PAGE_WAIT_S: Final = 0.75  # then the page appears without the state, and console.js asks for it
 _DETAILS_WAIT_S: Final = 0.1
 _MAX_CHANGES: Final = 5
+
+
+@dataclass(frozen=True, slots=True)
+class OverviewFact:
+    """One key figure on the overview page.
+
+    ``value`` is a few words, ``note`` a message, and ``at`` the moment that the value is about.
+    """
+
+    value: str
+    tone: Tone
+    note: str = ""
+    at: datetime | None = None
+
+
+UNKNOWN: Final = OverviewFact("unknown", Tone.UNKNOWN)
+
+
+def rpo(status: ProtectionStatus) -> OverviewFact:
+    if status.assessment.goes_on:
+        return OverviewFact("new work", Tone.BAD, status_words.rpo_text(status))
+    whole = status.assessment.protected and not status.applications
+    text = status_words.rpo_text(status) if whole else status_words.database_rpo_text(status)
+    if text == status_words.UNKNOWN_RPO:
+        return OverviewFact("unknown", Tone.UNKNOWN, "it cannot be measured in this state")
+    value, _, note = text.replace("; ", ": ").partition(": ")
+    value = "0 s" if value == "0" else value
+    if whole or not (status.files or status.applications or status.leaves_out_files):
+        return OverviewFact(value, Tone.GOOD if whole else Tone.WARNING, note)
+    files = [f"files {each.wanted.name}: {status_words.files_rpo_text(each)}" for each in status.files]
+    lost = ["its files would be lost"] if status.applications else [status_words.LEFT_OUT_RPO] * status.leaves_out_files
+    return OverviewFact(f"database: {value}", Tone.WARNING, "; ".join(filter(None, [note, *files, *lost])))
+
+
+def last_snapshot(snapshots: Snapshots | ThreefoldError | None, status: ProtectionStatus) -> OverviewFact:
+    if not isinstance(snapshots, Snapshots):
+        return OverviewFact("unknown", Tone.UNKNOWN, snapshots.message) if snapshots else UNKNOWN
+    if not snapshots.times:
+        return OverviewFact("none", Tone.WARNING, "no recovery is possible without one")
+    at = datetime.fromtimestamp(max(snapshots.times), UTC)
+    return OverviewFact(_ago(at, status.at), Tone.GOOD, at=at)
+
+
+def recovery_time(
+    snapshots: Snapshots | ThreefoldError | None, status: ProtectionStatus, max_replay_s: float | None
+) -> OverviewFact:
+    """Estimate a recovery from the stores. The note has the sizes and the rates."""
+    if not isinstance(snapshots, Snapshots):
+        return UNKNOWN
+    if (outlook := outlook_by_leader(status, snapshots.summaries, max_replay_s)) is None:
+        return OverviewFact("unknown", Tone.UNKNOWN, "an estimate needs a snapshot and a report of the DRaaS server")
+    note = " ".join(filter(None, [long_log(outlook), "From the stores:", *basis(outlook)])).removesuffix(".")
+    return OverviewFact(about(outlook.seconds.total), Tone.WARNING if outlook.log_too_long else Tone.GOOD, note)
+
+
+def last_drill(status: ProtectionStatus) -> OverviewFact:
+    if (drills := status.detail(DrillStatus)) is None:
+        return UNKNOWN
+    passed = drills.history.passed
+    if drills.faults:
+        return OverviewFact("failed" if drills.history.failed else "overdue", Tone.WARNING, drills.faults[0].text)
+    if passed is None:
+        return OverviewFact("none", Tone.UNKNOWN, "no drill has passed yet")
+    return OverviewFact(_ago(passed.began, status.at), Tone.GOOD, str(drill_lines(drills)[0]))
+
+
+def _ago(at: datetime, now: datetime) -> str:
+    minutes = (now - at).total_seconds() // 60
+    return f"{duration(60 * minutes)} ago" if minutes > 0 else "just now"
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,10 +220,10 @@ def context_of(
         "notes": [*decisions, *failover_health.switch_lines(sites), *failover_health.former_lines(sites)],
         "since": [_start(status.at, each.since_s) for each in status.assessment.reasons],
         "picture": picture_of(status, given.site_names) if status.stores else None,
-        "rpo": facts.rpo(status),
-        "snapshot": facts.last_snapshot(snapshots, status),
-        "recovery": facts.recovery_time(snapshots, status, given.max_replay_s),
-        "drill": facts.last_drill(status),
+        "rpo": rpo(status),
+        "snapshot": last_snapshot(snapshots, status),
+        "recovery": recovery_time(snapshots, status, given.max_replay_s),
+        "drill": last_drill(status),
         "charts": charts_of(history, status.at.timestamp()) if history else (),
         "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],
         "watcher_lines": watcher_lines(watcher) if watcher else [],

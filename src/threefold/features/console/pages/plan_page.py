@@ -13,7 +13,7 @@ from starlette.staticfiles import StaticFiles
 from threefold.features.console.console_visit import SYSTEM, Visit, route
 from threefold.features.console.plan_site import plan_site_of
 from threefold.features.plan.web.pages import PAGES, Handler
-from threefold.features.plan.web.plan_access import refresh_for_page
+from threefold.features.plan.web.plan_app import refresh_for_page
 from threefold.features.plan.web.plan_visit import STYLES, PlanVisit
 
 _PATH: Final = "/plan"

@@ -9,7 +9,7 @@ from starlette.responses import RedirectResponse, Response
 
 from threefold.features.console.console_visit import Visit, route
 from threefold.features.console.next_action import with_cause_first
-from threefold.features.console.pages import overview_facts as facts
+from threefold.features.console.pages import overview_page as facts
 from threefold.health.rules.protection import GRAVEST
 from threefold.health.status import status_words
 from threefold.health.status.system_status import ProtectionStatus

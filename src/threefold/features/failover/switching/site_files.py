@@ -7,24 +7,39 @@ stale one.
 `confirming_agents` decides which files agents the commits of a new primary wait for. With ``strict``, they wait from
 the first write for the agents that the switch itself starts on complete copies. Any other agent may have been lost with
 the old site, so its name is added only after it has confirmed a position.
+
+`FilesAgents` runs the files agents of a site that a switch has made active, each as `threefold files run --site SITE`.
+Commits wait for them, so they outlive the process that starts them, as PostgreSQL does. Each inherits a lock, by which
+the next process finds it.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+import errno
+import os
+import subprocess
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
+from math import inf
 from typing import Any, Final
 
-from threefold.features.failover.switching.files_agents import FilesAgents
 from threefold.features.standby.files_copy import FilesCopy, FilesCopyState
+from threefold.host.up.shutdown import stop_agent
 from threefold.kernel.clock import Clock
+from threefold.kernel.disk.file_lock import is_locked, try_lock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.process.child_process import start_child
 from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.report import Report
+from threefold.protect.leader.agent_process import AgentProgram
 from threefold.protect.reports.files_beacon import AgentStatus
 from threefold.storage.files.choice import Moment
+
+_RESTART_PAUSE_S: Final = 3.0
 
 _SUPERVISE_INTERVAL_S: Final = 1.0
 _SOURCE_POLL_S: Final = 0.1
@@ -36,6 +51,71 @@ ReadBeacon = Callable[[str], Awaitable[tuple[AgentStatus | None, bool]]]  # file
 _POLL_S: Final = 0.1
 _QUIET_S: Final = 3.0
 OTHER_AGENTS_TIMEOUT_S: Final = 30.0
+
+
+class FilesAgents:
+    """Starts and stops the processes of this site's files agents.
+
+    ``programs`` has the command for each standby name.
+    """
+
+    def __init__(self, programs: Mapping[str, AgentProgram], clock: Clock, report: Report) -> None:
+        """Remember the command of each files agent, without starting a process."""
+        self.programs = programs
+        self._clock = clock
+        self._report = report
+        self._children: dict[str, subprocess.Popen[bytes]] = {}
+        self._started_at: dict[str, float] = {}
+
+    def start(self) -> None:
+        """Start each files agent that is not running, with at least `_RESTART_PAUSE_S` between two of its starts."""
+        now = self._clock.monotonic()
+        for name, program in self.programs.items():
+            if name in self._children and (code := self._children[name].poll()) is not None:
+                del self._children[name]
+                self._report("files agent ended", level="error", standby=name, code=code, log=str(program.log))
+            if now - self._started_at.get(name, -inf) < _RESTART_PAUSE_S or is_locked(program.lock):
+                continue
+            self._started_at[name] = now
+            try:
+                child = self._children[name] = _start(program)
+            except OSError as error:
+                self._report("cannot start the files agent", level="error", standby=name, reason=str(error))
+            else:
+                self._report("files agent started", standby=name, pid=child.pid, log=str(program.log))
+
+    def stop(self) -> None:
+        """Ask each files agent to end, also one that another process has started, and do not wait for it."""
+        for name, program in self.programs.items():
+            stop_agent(program.lock)
+            if name in self._children and self._children[name].poll() is not None:
+                del self._children[name]
+
+
+def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
+    """Start a files agent as a detached process that inherits its lock, and writes its process id to the lock file.
+
+    Raises OSError, also if another files agent holds the lock.
+    """
+    program.lock.parent.mkdir(parents=True, exist_ok=True)
+    with program.lock.open("ab", buffering=0) as lock, program.log.open("ab") as log:
+        if not try_lock(lock.fileno()):
+            raise BlockingIOError(errno.EWOULDBLOCK, "another files agent holds the lock", str(program.lock))
+        lock.truncate(0)
+        return start_child(
+            program.command,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+            pass_fds=[lock.fileno()],
+            preexec_fn=partial(_write_own_pid, lock.fileno()),
+        )
+
+
+def _write_own_pid(lock: int) -> None:
+    """Let the child name itself. If the parent did that, its death in between would leave an agent that none finds."""
+    os.write(lock, b"%d" % os.getpid())
 
 
 class FilesIncomplete(Unavailable):

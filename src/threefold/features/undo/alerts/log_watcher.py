@@ -14,9 +14,13 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.features.undo.alerts.alert_rules import AlertRules, describe_change
 from threefold.features.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
-from threefold.features.undo.alerts.change_detector import DetectedChange, MassChangeDetector
+from threefold.features.undo.alerts.change_detector import (
+    AlertRules,
+    DetectedChange,
+    MassChangeDetector,
+    describe_change,
+)
 from threefold.features.undo.alerts.log_follower import LogFollower, PrimaryEnd
 from threefold.features.undo.audit_trail import audit_marks
 from threefold.features.undo.log.scanner import LogScanner

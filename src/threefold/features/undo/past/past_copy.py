@@ -2,7 +2,7 @@
 
 It is a standby without a primary and is never promoted. All settings files of the original are replaced, so it has no
 archive, no preloaded libraries and no workers. Its only socket is in its private data folder. It has only some of
-the tables (partial_copy.py).
+the tables.
 
 The log is written into its ``pg_wal`` exactly up to the position: PostgreSQL takes zeros for the end. A standby that is
 not open answers no queries, so its server log has to tell whether it has replayed all of its WAL.
@@ -10,21 +10,35 @@ not open answers no queries, so its server log has to tell whether it has replay
 `SortOrderGuard` keeps it from using indexes that are wrong on this machine. The copy is read-only, so it cannot rebuild
 an index that the primary has sorted differently. A lookup through it would miss rows, and an undo would then restore
 too little. The copy's sessions read whole tables instead, which is slower.
+
+`files_to_leave_out` chooses the relation files that the copy leaves out. A file is left out only if the snapshot's
+pg_class names it for a user's relation, so a rewritten catalog is restored. A number is left out in all databases or in
+none: CREATE DATABASE and ALTER DATABASE SET TABLESPACE copy files with their numbers. Every other new file has all its
+pages in the log. So at each position of the replay, a relation is complete unless its file's number is left out.
+`read_catalog` applies this rule, and a wrong choice costs only time.
+
+The copy has every database's catalogs, 16 MB of the smallest relations, and the needed tables with their TOAST and
+indexes: for `undo` the changed tables or partitions; for `restore` the table and all that reference it, also
+indirectly; for `history` and `find --table` the table; for `find` all of the database. The others are sparse files. If
+a question needs one of them, the copy is restored again with it.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
+from collections import Counter
 from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from itertools import accumulate
 from pathlib import Path
 from typing import Any, Final
 
 import psycopg
 
 from threefold.features.undo.images import WHOLE_RECOVERY_HINT
-from threefold.features.undo.past.partial_copy import LARGE_OBJECTS, files_to_leave_out
 from threefold.features.undo.past.past_folders import WORK_DIR_HINT
 from threefold.features.undo.tables import NotFetched
 from threefold.features.undo.undo_session import UndoSession, error_text
@@ -35,7 +49,9 @@ from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.postgres.binaries import Binaries, ServerAccount
 from threefold.postgres.server.control import read_limits
 from threefold.postgres.server.process import Server
+from threefold.postgres.wal.heap_counts import FIRST_USER_OID
 from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
+from threefold.postgres.wal.pg_class import ClassRow, stored_class_rows
 from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside
 from threefold.postgres.wal.timeline import History, parse_history, timeline_at
 from threefold.protect.snapshot.database_needs import CollationReader
@@ -52,10 +68,17 @@ from threefold.recover.postgresql_conf import conf_lines
 from threefold.recover.replay.selected_databases import REPLAY_SETTINGS, InvalidPages
 from threefold.recover.server_settings.recorded_settings import record_at
 from threefold.recover.snapshot.preparation import Preparation
-from threefold.recover.snapshot.snapshot_part import SnapshotPart, number_of
+from threefold.recover.snapshot.snapshot_part import SnapshotCatalogs, SnapshotPart, number_of
 from threefold.recover.wal.pg_wal import create, publish, split, write_histories
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest
+
+LARGE_OBJECTS: Final = (2613, 2683)  # pg_largeobject and its index, which no question reads
+SPARE_BYTES: Final = 16 * 2**20  # restoring the smallest relations costs less than a replay for the next question
+_PG_CLASS: Final = 1259
+_PARALLEL_DATABASES: Final = 16
+_REWRITE_TABLE: Final = re.compile(r"pg_temp_(\d+)")
 
 _WAITING: Final = b"waiting for WAL to become available"  # once per wal_retrieve_retry_interval, never during a replay
 _CONSISTENT: Final = b"consistent recovery state reached"
@@ -102,6 +125,55 @@ _CATALOG_FILES: Final = (
     f"SELECT pg_relation_filenode(oid) FROM pg_class WHERE oid < 16384 AND oid NOT IN {LARGE_OBJECTS}"
 )
 _REPLAYED: Final = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8"
+
+
+async def files_to_leave_out(vault: Vault, manifest: Manifest, wanted: AbstractSet[int]) -> frozenset[int]:
+    """Return the numbers of the snapshot's relation files that the past copy does not restore.
+
+    These are the files of users' relations that are not ``wanted``, except the smallest ones up to `SPARE_BYTES` in
+    all.
+    """
+    sizes: Counter[int] = Counter()
+    for file in manifest.files:
+        number = number_of(file)
+        if _is_user_data(number) and number not in wanted:
+            sizes[number] += file.size
+    by_size = sorted(sizes, key=sizes.__getitem__)
+    totals = accumulate(sizes[number] for number in by_size)
+    large = frozenset(number for number, total in zip(by_size, totals, strict=True) if total > SPARE_BYTES)
+    return large and large & await _user_files(SnapshotCatalogs(vault, manifest), manifest.summary.major)
+
+
+async def _user_files(catalogs: SnapshotCatalogs, major: int) -> set[int]:
+    """Read pg_class of each database in the snapshot, and return the file numbers that only users' relations have."""
+    of_users: set[int] = set()
+    of_catalogs: set[int] = set()
+    folders = iter(catalogs.database_folders())
+
+    async def read() -> None:
+        """Take databases from the shared list, and sort their file numbers into users' relations and catalogs."""
+        for folder in folders:
+            mapped = await catalogs.mapped(folder)
+            of_catalogs.update(mapped.values())
+            async for pages in catalogs.read(folder, mapped.get(_PG_CLASS, _PG_CLASS)):
+                for row in stored_class_rows(pages, major):
+                    (of_users if _is_user_data(_owner(row)) else of_catalogs).add(row.file)
+
+    await asyncio.gather(*(read() for _ in range(_PARALLEL_DATABASES)))
+    return of_users - of_catalogs
+
+
+def _owner(row: ClassRow) -> int:
+    """Return the OID of the relation to which the file in a row of pg_class really belongs.
+
+    VACUUM FULL writes the new file as a table that is named after that OID, ``pg_temp_<OID>``.
+    """
+    return int(rewrite[1]) if (rewrite := _REWRITE_TABLE.fullmatch(row.name)) else row.oid
+
+
+def _is_user_data(number: int) -> bool:
+    """Tell whether an OID or a file number is in the range of users' relations, or belongs to large objects."""
+    return number >= FIRST_USER_OID or number in LARGE_OBJECTS
 
 
 class ReplayLog:

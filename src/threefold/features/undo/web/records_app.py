@@ -1,12 +1,17 @@
 """The web application of `threefold records serve`: the pages, the JSON API and the access check.
 
-The CRM calls the API (docs/reference/records-api.md). records_access.py checks its token.
+The CRM calls the API (docs/reference/records-api.md).
+
+Every request is checked: the pages need the access link, and the API the bearer token.
 """
 
 from __future__ import annotations
 
+import re
+from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from fastapi import APIRouter, FastAPI, Request, Response
 from fastapi.exceptions import RequestValidationError
@@ -17,17 +22,73 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.features.undo.web.form_queries import JobKind
-from threefold.features.undo.web.records_access import API_PREFIX, AccessSecrets, deny
 from threefold.features.undo.web.records_jobs import error_json
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.ui.web import assets
-from threefold.ui.web.secret_link import guarded
+from threefold.ui.web.secret_link import Denial, Exposure, check_origin, check_size, guarded, matches, split_link
 from threefold.ui.web.undo.backend import Json, LoginBackend
 from threefold.ui.web.undo.undo_routes import ROUTES_WITH_LOGIN, PageHost, records_router, status_of
+
+API_PREFIX: Final = "/api/v1"
+_MIN_TOKEN_LENGTH: Final = 16
 
 _OPTIONAL_UUID = r"^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$"
 
 _API_HINT = "see docs/reference/records-api.md"
+
+
+@dataclass(frozen=True, slots=True)
+class AccessSecrets:
+    """The secret path of the pages' access link, and the API's bearer token. None turns the pages or the API off."""
+
+    page_path: str | None = field(repr=False)
+    api_token: str | None = field(repr=False)
+
+
+def checked_token(token: str) -> str:
+    """Return the configured API token if it is long enough and is ASCII without spaces, or else raise BadInput."""
+    if not re.fullmatch(rf"[!-~]{{{_MIN_TOKEN_LENGTH},}}", token):
+        raise BadInput(
+            f"invalid [records] token: it needs at least {_MIN_TOKEN_LENGTH} ASCII characters without spaces",
+            hint="create one with: openssl rand -hex 32",
+        )
+    return token
+
+
+async def deny(secrets: AccessSecrets, request: Request) -> Response | None:
+    """Check a request's origin, secret and size, and return the response that refuses it, or None to admit it."""
+    is_api = request.scope["path"].startswith(f"{API_PREFIX}/")
+    denial = (
+        check_origin(request, Exposure(), "threefold records serve", "use 127.0.0.1 or localhost")
+        or (_check_token(request, secrets.api_token) if is_api else _check_link(request, secrets.page_path))
+        or check_size(request)
+    )
+    if denial is None:
+        return None
+    return _as_json(denial) if is_api else denial.as_text()
+
+
+def _check_token(request: Request, secret: str | None) -> Denial | None:
+    """Return a denial unless the API request has the right bearer token."""
+    scheme, _, token = request.headers.get("authorization", "").partition(" ")
+    if scheme.lower() == "bearer" and matches(token, secret):
+        return None
+    hint = "give [crm] records_token the secret of [records] token, and start the service with --database"
+    return Denial(401, "the records service rejected the token", hint)
+
+
+def _check_link(request: Request, secret: str | None) -> Denial | None:
+    """Return a denial unless the path of the page request begins with the secret of the access link."""
+    if matches(split_link(request)[0], secret):
+        return None
+    hint = "open the link that `threefold records serve` printed; each start prints a new one"
+    return Denial(403, "the access link is required", hint if secret else "use the CRM")
+
+
+def _as_json(denial: Denial) -> Response:
+    """Turn a denial into the API's JSON error response."""
+    headers = {"WWW-Authenticate": "Bearer"} if denial.status == 401 else None
+    return JSONResponse({"kind": "Refused", "error": denial.message, "hint": denial.hint}, denial.status, headers)
 
 
 class _Body(BaseModel):

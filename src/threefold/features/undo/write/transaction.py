@@ -1,12 +1,16 @@
-"""The one transaction in which the live database is written. A preview runs it, too, and rolls it back."""
+"""The one transaction in which the live database is written. A preview runs it, too, and rolls it back.
+
+`advance_sequences` moves sequences past the returned rows. After TRUNCATE ... RESTART IDENTITY they would repeat their
+numbers.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 import psycopg
 from psycopg import errors
@@ -15,16 +19,18 @@ from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.audit_trail import AuditFile
 from threefold.features.undo.merge import UPDATED
 from threefold.features.undo.records_results import AuditEntry, Author, RowOutcome, WriteReport
+from threefold.features.undo.tables import INTEGERS
 from threefold.features.undo.undo_session import NeedsLogin, UndoSession, error_text
 from threefold.features.undo.undo_words import summary_of_write
-from threefold.features.undo.write.advance_sequences import advance_sequences, sequence_notes
 from threefold.features.undo.write.apply_rule import MergeResult, merge
 from threefold.features.undo.write.gone_files import GoneFiles, Returned, references_before
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.side_effects import unplanned_notes
+from threefold.features.undo.write.stage import StageTable, among
 from threefold.features.undo.write.write_preparation import PreparedStages, WriteScope, prepare
 from threefold.features.undo.write.write_report import application_notes, left_out, table_report
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.output.sql_text import literal
 
 # The write is repeated after a deadlock, or when a row has moved to another partition during the wait for its lock.
 _ATTEMPTS: Final = 6
@@ -47,6 +53,14 @@ _SEARCH_PATH: Final = """
         UNION SELECT 8, extnamespace::regnamespace::text FROM pg_extension
               WHERE extnamespace <> 'pg_catalog'::regnamespace
     ) paths (rank, path) WHERE path <> ''"""
+
+_SEQUENCES: Final = """
+    SELECT attname, seqrelid::regclass::text, seqmax, has_sequence_privilege(seqrelid, 'UPDATE'),
+           CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
+                THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
+    FROM pg_depend JOIN pg_sequence ON seqrelid = objid
+    JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
+    WHERE classid = 'pg_class'::regclass AND refobjid = $1 AND seqincrement > 0 AND NOT seqcycle"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -225,3 +239,44 @@ def _failure(scope: WriteScope, error: psycopg.Error) -> ThreefoldError:
     return ThreefoldError(
         message, hint="nothing was changed; remove the cause, or choose records with --table and --key"
     )
+
+
+class Behind(NamedTuple):
+    """A sequence that is behind ``highest``, the highest number in the returned rows.
+
+    ``statement`` is the SQL that its owner has to run, or "" if this role may move the sequence itself.
+    """
+
+    name: str
+    highest: int
+    statement: str
+
+
+async def advance_sequences(
+    session: UndoSession, stage: StageTable, rows: Collection[int], *, emptied: bool, apply: bool
+) -> list[Behind]:
+    """Move the table's sequences past the highest numbers in the returned ``rows``, and return those that were behind.
+
+    A sequence is not rolled back, so it is moved only with ``apply``, and not in a preview. A sequence that this role
+    cannot read counts as behind only if the table was ``emptied``.
+    """
+    found = []
+    for name, sequence, limit, may_set, last in await session.rows(_SEQUENCES, stage.table.oid) if rows else ():
+        if name not in stage.places or stage.table.columns[name].type not in INTEGERS or (last is None and not emptied):
+            continue
+        highest = await session.value(f"SELECT max({stage.before(name)}::int8) FROM {stage.sql} s WHERE {among(rows)}")
+        if highest is None or not (last or 0) < highest <= limit:
+            continue
+        statement = f"SELECT setval({literal(sequence)}, greatest({highest}, nextval({literal(sequence)})))"
+        if may_set and apply:
+            await session.run(statement)
+        found.append(Behind(sequence, highest, "" if may_set else statement))
+    return found
+
+
+def sequence_notes(sequences: Sequence[Behind]) -> Iterator[str]:
+    """Yield the report's notes on the sequences that are moved, and on those that their owner has to move."""
+    if moved := ", ".join(f"{each.name} past {each.highest}" for each in sequences if not each.statement):
+        yield f"sequences are moved past the highest returned number: {moved}"
+    if statements := " ".join(f"{each.statement};" for each in sequences if each.statement):
+        yield f"if sequences were restarted, INSERTs will fail until their owner runs: {statements}"
