@@ -22,8 +22,8 @@ from threefold_crm.api import (
     intake_operations,
     merge_operations,
     plan_operations,
-    preconditions,
     record_operations,
+    replies,
     settings_operations,
     view_operations,
     webhook_operations,
@@ -62,7 +62,7 @@ def _serialized_document() -> tuple[bytes, str]:
 )
 async def _get_document(call: Call) -> Response:
     content, etag = _serialized_document()
-    if preconditions.unchanged(call.request, etag):
+    if replies.unchanged(call.request, etag):
         return Response(status_code=304, headers={"ETag": etag})
     return Response(content, media_type="application/json", headers={"ETag": etag, "Cache-Control": "no-cache"})
 

@@ -13,7 +13,7 @@ from uuid import UUID
 from fastapi import Response
 from pydantic import Field as Constraint
 
-from threefold_crm.api import intake_operations, params, preconditions, replies, request_parsing
+from threefold_crm.api import intake_operations, params, replies, request_parsing
 from threefold_crm.api.models import Next, Prev, ResponseModel
 from threefold_crm.api.operation_types import Call, Operation, Raw, SuccessResponse, operation
 from threefold_crm.model import permissions
@@ -160,7 +160,7 @@ async def _download_file(call: Call) -> Response:
         row, data = await attachments.get(connection, call.ctx.actor, call.id)
     call.ctx.audit_view(row["record_kind"], row["record_id"])
     headers = {"ETag": f'"{row["sha256"]}"', "X-Content-Type-Options": "nosniff"}
-    if preconditions.unchanged(call.request, headers["ETag"]):
+    if replies.unchanged(call.request, headers["ETag"]):
         return Response(status_code=304, headers=headers)
     ascii_name = "".join(each if " " <= each <= "~" and each not in '"\\' else "_" for each in row["name"])
     utf8_name = quote(row["name"], safe="")

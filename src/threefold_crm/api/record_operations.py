@@ -11,7 +11,7 @@ from uuid import UUID
 
 from fastapi import Response
 
-from threefold_crm.api import intake_operations, models, params, preconditions, replies
+from threefold_crm.api import intake_operations, models, params, replies
 from threefold_crm.api.operation_types import Body, Call, Operation, SuccessResponse, operation
 from threefold_crm.model import list_query, permissions
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
@@ -116,7 +116,7 @@ def _get_operation(kind: RecordType) -> Operation:
         if as_of is not None:
             return replies.response(replies.value(row))  # without an ETag: a change cannot be based on an earlier state
         etag = replies.tag(row["version"])
-        if preconditions.unchanged(call.request, etag):
+        if replies.unchanged(call.request, etag):
             return Response(status_code=304, headers={"ETag": etag})
         return replies.response(replies.record(row))
 
@@ -144,7 +144,7 @@ def _update_operation(kind: RecordType) -> Operation:
         writes=True,
     )
     async def update_record(call: Call) -> Response:
-        expected = preconditions.require_if_match(call.request)
+        expected = replies.require_if_match(call.request)
         changes = models.provided_fields(call.body)
 
         async def work(tx: Tx) -> Reply:
@@ -170,7 +170,7 @@ def _delete_operation(kind: RecordType) -> Operation:
         writes=True,
     )
     async def delete_record(call: Call) -> Response:
-        expected = preconditions.require_if_match(call.request)
+        expected = replies.require_if_match(call.request)
 
         async def work(tx: Tx) -> Reply:
             version = await expected.version(partial(_version, tx, kind, call.id))

@@ -10,7 +10,7 @@ from fastapi import Response
 from pydantic import AfterValidator, WithJsonSchema
 from pydantic import Field as Constraint
 
-from threefold_crm.api import models, preconditions, replies
+from threefold_crm.api import models, replies
 from threefold_crm.api.models import WHOLE, RequestModel, ResponseModel
 from threefold_crm.api.operation_types import Body, Call, SuccessResponse, operation
 from threefold_crm.clocks import policies
@@ -128,7 +128,7 @@ def _settings(found: company_settings.CompanySettings) -> Reply:
 
 def _conditional(call: Call, reply: Reply) -> Response:
     """Respond with the reply, or with 304 if the client already has its version."""
-    if preconditions.unchanged(call.request, reply.headers["ETag"]):
+    if replies.unchanged(call.request, reply.headers["ETag"]):
         return Response(status_code=304, headers={"ETag": reply.headers["ETag"]})
     return replies.response(reply)
 
@@ -162,7 +162,7 @@ async def _get_office_hours(call: Call) -> Response:
     writes=True,
 )
 async def _set_office_hours(call: Call) -> Response:
-    expected, sent = preconditions.require_if_match(call.request), call.body
+    expected, sent = replies.require_if_match(call.request), call.body
     office = Office(sent.zone, time.fromisoformat(sent.opens), time.fromisoformat(sent.closes), tuple(sent.days))
 
     async def work(tx: Tx) -> Reply:
@@ -203,7 +203,7 @@ async def _get_settings(call: Call) -> Response:
     writes=True,
 )
 async def _update_settings(call: Call) -> Response:
-    expected, values = preconditions.require_if_match(call.request), models.provided_fields(call.body)
+    expected, values = replies.require_if_match(call.request), models.provided_fields(call.body)
 
     async def work(tx: Tx) -> Reply:
         async def current() -> int:

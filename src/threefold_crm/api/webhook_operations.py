@@ -11,7 +11,7 @@ from fastapi import Response
 from pydantic import Field as Constraint
 from pydantic import StringConstraints, WithJsonSchema
 
-from threefold_crm.api import models, params, preconditions, replies
+from threefold_crm.api import models, params, replies
 from threefold_crm.api.models import LINE, KindName, Next, Prev, RequestModel, ResponseModel
 from threefold_crm.api.operation_types import Body, Call, Param, SuccessResponse, operation
 from threefold_crm.crm_services import services_of
@@ -201,7 +201,7 @@ async def _version(tx: Tx, webhook: UUID) -> int:
     writes=True,
 )
 async def _update_webhook(call: Call) -> Response:
-    expected = preconditions.require_if_match(call.request)
+    expected = replies.require_if_match(call.request)
     changes, private = models.provided_fields(call.body), services_of(call.request).webhooks_private
 
     async def work(tx: Tx) -> Reply:
@@ -223,7 +223,7 @@ async def _update_webhook(call: Call) -> Response:
     writes=True,
 )
 async def _delete_webhook(call: Call) -> Response:
-    expected = preconditions.require_if_match(call.request)
+    expected = replies.require_if_match(call.request)
 
     async def work(tx: Tx) -> Reply:
         await webhooks.unsubscribe(tx, call.id, await expected.version(partial(_version, tx, call.id)))

@@ -29,8 +29,7 @@ from threefold.protect.components import open_parts
 from threefold.settings.home import Home
 from threefold_crm.demo.judge import LedgerVerdict, judge, read_base, save_base
 from threefold_crm.demo.ledger import GONE, LedgerWriter, Row, read_ledger
-from threefold_crm.demo.narrator import Narrator
-from threefold_crm.demo.outcome import DemoOutcome, Throughput
+from threefold_crm.demo.narrator import DemoOutcome, Narrator, Throughput
 from threefold_crm.demo.team import CLIENTS, PictureUpdater, Team
 from threefold_crm.demo.world import PRIMARY, World
 from threefold_crm.edge.device_client import DeviceClient

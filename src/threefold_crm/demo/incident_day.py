@@ -2,28 +2,38 @@
 
 `IncidentDay` has the events, each with what it measures, and `play_incident` puts them in order. The evidence is read
 from the CRM's tables directly, so that the demo does not rely on what the CRM reports.
+
+`DemoMailServer` listens on loopback, keeps what it receives, and passes nothing on.
+
+`Staff` and `PlanPages` send the requests that the pages of the CRM and of the second site send.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+import json
+import re
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from datetime import timedelta
+from email import message_from_bytes, policy
 from pathlib import Path
 from typing import Any, Final, TypeVar
+from urllib.parse import urlencode
 
 import psycopg
 import tomlkit
+from aiosmtpd.smtp import SMTP, Envelope, Session
 
 from threefold.features.plan.plan_wiring import link_of
 from threefold.host.init.create import create_home, random_ports
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.network.http_client import HttpRequest, Response, send
 from threefold.protect.components import open_parts
 from threefold_crm.demo.incident_outcome import IncidentOutcome, OutreachVerdict, Waits, judge_outreach
-from threefold_crm.demo.incident_staff import PlanPages, Staff
-from threefold_crm.demo.mail_server import DemoMailServer, mail_server
 from threefold_crm.demo.narrator import Narrator
 from threefold_crm.demo.switch_watch import compare_questions, fail_back, follow_failover, together
 from threefold_crm.demo.telephone import TelephoneSystem, telephone_system
@@ -35,6 +45,13 @@ from threefold_crm.demo.two_sites import (
     running_sites,
     start_sites,
 )
+from threefold_crm.edge.device_client import DeviceClient, Form
+
+DECISION: Final = "We work from the second site until the main site is rebuilt."
+_TIMEOUT_S: Final = 20.0
+_MAX_PAGE_BYTES: Final = 64 << 20
+_OPT_OUTS: Final = 5
+_PER_MINUTE: Final = 3000
 
 _CONTACTS = "SELECT lower(email), do_not_contact FROM crm.contacts WHERE email <> '' AND deleted_at IS NULL"
 _WAVES = """
@@ -47,6 +64,131 @@ _RING_S: Final = 0.5
 _MEASURED_S: Final = 6.0
 
 T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class KeptMail:
+    """An e-mail that the demo's mail server has received.
+
+    ``at`` is from the monotonic clock, and ``recipient`` is in lower case.
+    """
+
+    at: float
+    recipient: str
+    subject: str
+
+
+@dataclass(slots=True)
+class DemoMailServer:
+    clock: Clock
+    port: int = 0
+    received: list[KeptMail] = field(default_factory=list)
+
+    @property
+    def settings(self) -> str:
+        """The section for threefold.toml."""
+        return (
+            f'[crm.mail]\naddress = "support@example.org"\nsmtp_server = "127.0.0.1:{self.port}"\nsmtp_tls = "none"\n'
+        )
+
+    async def handle_DATA(self, _server: SMTP, _session: Session, envelope: Envelope) -> str:  # noqa: N802 - aiosmtpd's
+        subject = str(message_from_bytes(envelope.original_content or b"", policy=policy.default)["Subject"])
+        self.received += [KeptMail(self.clock.monotonic(), each.lower(), subject) for each in envelope.rcpt_tos]
+        return "250 OK"
+
+
+@asynccontextmanager
+async def mail_server(clock: Clock) -> AsyncIterator[DemoMailServer]:
+    server = DemoMailServer(clock)
+    listener = await asyncio.get_running_loop().create_server(
+        lambda: SMTP(server, hostname="localhost", enable_SMTPUTF8=True), "127.0.0.1", 0
+    )
+    server.port = listener.sockets[0].getsockname()[1]
+    try:
+        yield server
+    finally:
+        listener.close()
+
+
+@dataclass(frozen=True, slots=True)
+class PlanPages:
+    """The pages of `threefold plan serve`. ``link``: the board's secret link."""
+
+    link: str
+
+    async def get(self, path: str) -> bytes:
+        return await self._send(path, None)
+
+    async def status(self) -> Any:
+        return json.loads(await self.get("/status.json"))
+
+    async def decide(self, incident: str, author: str) -> None:
+        form = {"kind": "decision", "text": DECISION, "author": author, "form": "first-decision"}
+        await self._send(f"/incidents/{incident}/entries", form)
+
+    async def _send(self, path: str, form: Mapping[str, str] | None) -> bytes:
+        method, body = ("POST", urlencode(form).encode()) if form else ("GET", None)
+        url, headers = self.link.rstrip("/") + path, {"Content-Type": "application/x-www-form-urlencoded"}
+        try:
+            response = await send(HttpRequest(method, url, headers, body, _MAX_PAGE_BYTES), _TIMEOUT_S)
+        except Unavailable as error:
+            raise Unavailable(f"the plan's server does not answer: {error}") from None
+        if response.status >= 400:
+            raise Unavailable(f"the plan's server answered {method} {path} with {response.status}")
+        return response.body
+
+
+@dataclass(frozen=True, slots=True)
+class Staff:
+    """An administrator of the CRM at ``url``."""
+
+    url: str
+    device: DeviceClient
+    clock: Clock
+
+    async def get(self, path: str) -> Any:
+        return (await self.request("GET", path)).json()
+
+    async def request(self, method: str, path: str, sent: Any = None) -> Response:
+        return await asyncio.to_thread(self.device.ask, method, path, sent)
+
+    async def submit(self, incident: str, path: str, **fields: str) -> Response:
+        return await self.request("POST", f"/incidents/{incident}/{path}", Form(fields))
+
+    async def review(self, incident: str) -> Any:
+        return await self.get(f"/api/v1/incidents/{incident}/review")
+
+    async def record_opt_outs(self) -> int:
+        """Note for some customers that they want no messages. Returns their number."""
+        for contact in (await self.get(f"/api/v1/contacts?sort=full_name&limit={_OPT_OUTS}"))["items"]:
+            path = f"/api/v1/contacts/{contact['id']}"
+            await asyncio.to_thread(self.device.ask, "PATCH", path, {"do_not_contact": True}, etag="*")
+        return _OPT_OUTS
+
+    async def answer_from_extra_seat(self, incident: str) -> tuple[int, str]:
+        """Unlock the seats, and answer the newest question from one. Returns their number and the question."""
+        tokens = set(re.findall(r"/join#([\w-]+)", (await self.submit(incident, "seats/unlock")).body.decode()))
+        if not tokens:
+            raise Unavailable("the CRM has unlocked no extra seat")
+        seat = Staff(self.url, DeviceClient(self.url, self.clock), self.clock)
+        await asyncio.to_thread(seat.device.enrol, f"{self.url}/join#{min(tokens)}", "partner's desk")
+        (question,) = (await seat.get("/api/v1/queries?sort=-created_at&limit=1"))["items"]
+        answer = {"body": "We have your question, and we will call you today.", "channel": "call"}
+        await seat.request("POST", f"/api/v1/queries/{question['id']}/answers", answer)
+        return len(tokens), question["subject"]
+
+    async def start_outreach(self, incident: str, script: str) -> None:
+        next_update = (self.clock.now() + timedelta(hours=2)).isoformat(timespec="seconds")
+        await self.submit(incident, "next-update", next_update_at=next_update)
+        await self.submit(incident, "outreach/messages", script=script, per_minute=str(_PER_MINUTE))
+
+    async def close_incident(self, incident: str) -> None:
+        """Finish the steps, resolve the incident, and complete its review."""
+        for step in (await self.review(incident))["steps"]:
+            await self.submit(incident, f"steps/{step['id']}/done")
+        await self.submit(incident, "resolve")
+        causes = "The main site lost its database server and its contact centre, and one store lost its disk."
+        await self.submit(incident, "review", causes=causes, went_well="The plan was at hand.", complete="true")
 
 
 def compare_outreach(conninfo: str, received: Sequence[str]) -> OutreachVerdict:

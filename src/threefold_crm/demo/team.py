@@ -14,8 +14,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.protect.components import Components
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader
 from threefold_crm.demo.ledger import Ack, AckReader
-from threefold_crm.demo.narrator import DemoPicture, Narrator
-from threefold_crm.demo.outcome import Throughput
+from threefold_crm.demo.narrator import DemoPicture, Narrator, Throughput
 
 CLIENTS = 8
 _POLL_S = 0.5

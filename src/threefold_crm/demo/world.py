@@ -19,8 +19,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.components import Components
 from threefold.settings.home import CRM_USER, Home
-from threefold_crm.demo.narrator import Narrator
-from threefold_crm.demo.outcome import DemoOutcome
+from threefold_crm.demo.narrator import DemoOutcome, Narrator
 from threefold_crm.demo.team import PictureUpdater, Team
 
 T = TypeVar("T")

@@ -20,6 +20,8 @@ interrupted attempt can be removed without any risk for a repetition of the requ
 
 A body above 128 KiB is stored in pieces of 1 MiB, and a server files one such request at a time. The pieces of an
 interrupted upload are removed after an hour, if all three stores answer.
+
+Of a request that could not be filed, the text and the files are kept, so that nothing accepted is lost.
 """
 
 from __future__ import annotations
@@ -31,15 +33,16 @@ from dataclasses import dataclass
 from datetime import datetime
 from hashlib import sha256
 from typing import Any, Final, Protocol
-from uuid import UUID
+from uuid import UUID, uuid5
 
 import psycopg
 from psycopg import sql
+from psycopg.types.json import Jsonb
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
-from threefold_crm.edge import deferrable, idempotency, rejected_intakes
-from threefold_crm.edge.deferrable import PIECE_BYTES, Envelope
+from threefold_crm.edge import deferrable, idempotency
+from threefold_crm.edge.deferrable import PIECE_BYTES, Envelope, content_of
 from threefold_crm.edge.edge_errors import TooLarge, TooMany
 from threefold_crm.model.crm_errors import Invalid, NotSaved
 from threefold_crm.model.permissions import Actor
@@ -55,6 +58,61 @@ MESSAGE: Final = "Received: it will be filed as soon as the system is back."
 _LOCKS: Final = re.compile(r"\s+FOR (?:NO KEY UPDATE|KEY SHARE|UPDATE|SHARE)(?: SKIP LOCKED| NOWAIT)?", re.IGNORECASE)
 _COLUMNS: Final = "id, user_id, state, title, link, taken_at, applied_at, problem, sent, handled_at"
 _RETRY_AFTER_S: Final = 10
+
+
+async def keep_rejected(tx: Tx, envelope: Envelope, problem: dict[str, Any], *, with_content: bool) -> None:
+    """Record the rejection, unless the request is already filed or rejected."""
+    content = content_of(envelope.target, envelope.media_type, envelope.body)
+    files = {
+        uuid5(envelope.id, str(number)): rejected_file
+        for number, rejected_file in enumerate(content.files)
+        if rejected_file.size
+    }
+    sent = {
+        "method": envelope.method,
+        "target": envelope.target,
+        "type": content.media_type,
+        "body": content.text,
+        "files": [
+            {"name": rejected_file.name, "size": rejected_file.size, "link": f"/intake/files/{id_}"}
+            for id_, rejected_file in files.items()
+        ],
+    }
+    cursor = await tx.connection.execute(
+        """INSERT INTO edge.intake (id, user_id, device_id, state, title, taken_at, problem, sent)
+           VALUES (%s, %s, %s, 'rejected', %s, %s, %s, %s) ON CONFLICT DO NOTHING""",
+        (
+            envelope.id,
+            envelope.user,
+            envelope.device,
+            envelope.title.replace("\0", "") if with_content else "",
+            envelope.taken,
+            Jsonb(problem),
+            Jsonb(sent) if with_content else None,
+        ),
+    )
+    if not cursor.rowcount or not with_content:
+        return
+    for id_, rejected_file in files.items():
+        tx.bulky = True
+        await tx.connection.execute(
+            "INSERT INTO edge.intake_files (id, intake_id, name, media_type, bytes) VALUES (%s, %s, %s, %s, %b)",
+            (id_, envelope.id, rejected_file.name, rejected_file.media_type, b"".join(rejected_file.pieces)),
+        )
+
+
+async def rejected_file(connection: Connection, actor: Actor, id_: UUID) -> Row:
+    """One file with its ``bytes``. Raises NotFound unless the actor is its sender or an employee."""
+    cursor = await connection.execute(
+        """SELECT f.name, f.media_type, f.bytes FROM edge.intake_files f JOIN edge.intake i ON i.id = f.intake_id
+           WHERE f.id = %s AND (%s OR i.user_id = %s)""",
+        (id_, not actor.is_customer, actor.user),
+        binary=True,
+    )
+    row = await cursor.fetchone()
+    if row is None:
+        raise NotFound("file not found")
+    return row
 
 
 class IntakeStores(Protocol):
@@ -363,7 +421,7 @@ class DeferredRequests:
     async def file(self, actor: Actor, id_: UUID) -> Row:
         """A file of a rejected intake, with its content. Raises NotFound, also if the user may not see it."""
         async with self._database.read() as connection:
-            return await rejected_intakes.file(connection, actor, id_)
+            return await rejected_file(connection, actor, id_)
 
     @staticmethod
     async def handle(tx: Tx, id_: UUID) -> dict[str, Any]:

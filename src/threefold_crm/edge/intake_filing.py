@@ -32,7 +32,7 @@ from starlette.types import ASGIApp, Message
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
-from threefold_crm.edge import deferrable, deferred_requests, idempotency, rejected_intakes
+from threefold_crm.edge import deferrable, deferred_requests, idempotency
 from threefold_crm.edge.audit import AuditBuffer, AuditEvent
 from threefold_crm.edge.deferrable import Envelope
 from threefold_crm.edge.deferred_requests import DeferredRequests, IntakeStores
@@ -257,7 +257,7 @@ class DeferredRequestFiler:
 
     async def _reject(self, envelope: Envelope, outcome: FilingOutcome, *, keep_words: bool) -> None:
         async with self._database.write(SYSTEM) as tx:
-            await rejected_intakes.keep(tx, envelope, outcome.problem(), with_content=keep_words)
+            await deferred_requests.keep_rejected(tx, envelope, outcome.problem(), with_content=keep_words)
         log_event("an intake was rejected", level="warning", intake=str(envelope.id), status=outcome.status)
 
 

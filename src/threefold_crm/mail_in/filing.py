@@ -6,13 +6,19 @@ unknown sender therefore make one contact.
 
 Only a message from the case's customer or from an address in its Cc is shown to that customer. Other people's are
 internal. Messages of programs make no record at all, so that they cause no notification, which a program could answer.
+
+A received message is connected to the sent e-mail that it returns or answers. The message that a bounce returns is
+found also if a relay has replaced its Message-ID, and the bounce is recorded. A reply to outreach counts as an answer,
+or as an opt-out.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
+from email.utils import parsedate_to_datetime
 from enum import StrEnum
 from typing import Final
 from uuid import UUID
@@ -22,27 +28,28 @@ import psycopg
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.clocks import case_clocks, case_states
-from threefold_crm.mail_in import (
-    accepted_lists,
-    addressing,
-    automatic_mail,
-    parser,
-    senders,
-    sent_mail_replies,
-    stored_mail,
-)
+from threefold_crm.mail_in import accepted_lists, addressing, automatic_mail, parser, senders, stored_mail
 from threefold_crm.mail_in.addressing import Forwarder
-from threefold_crm.mail_in.automatic_mail import Category, SetAsideReason
+from threefold_crm.mail_in.automatic_mail import Bounce, Category, SetAsideReason
 from threefold_crm.mail_in.bodies import IncomingFile
 from threefold_crm.mail_in.parser import Mail, Remark
-from threefold_crm.mail_out import case_cc, mail_queue, threads
+from threefold_crm.mail_out import (
+    attempts,
+    case_cc,
+    compose,
+    identifiers,
+    mail_queue,
+    outreach_mail,
+    threads,
+    transitions,
+)
 from threefold_crm.mail_out.threads import CaseKey
 from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.notifications import inbox
 from threefold_crm.records import attachments
 from threefold_crm.records import service as records
-from threefold_crm.request_context import RecordChange, Row, Tx
+from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 LIVE_KIND: Final = "incoming_mail"  # the kind of the live events about incoming mail
 REASON: Final = "received by e-mail"  # for the data log
@@ -54,6 +61,15 @@ _PREVIEW_LENGTH: Final = 2000
 _BULKY_SIZE: Final = 2**20
 _LOCK_KEY: Final = 0x7EF036  # arbitrary; unique among the advisory locks of this database
 _NO_SUBJECT: Final = "(no subject)"
+
+_RELAY_ID: Final = re.compile(r"[\w.+-]{10,}")
+_ADDED_TO_SUBJECT: Final = re.compile(r"^(?:re: ?)+|\[#\w{10}\]|\s", re.IGNORECASE)
+_DATE_TOLERANCE: Final = timedelta(seconds=2)
+_OPENING_LENGTH: Final = 300  # of a bounce's text; the returned message may follow
+
+_WITH_TOKEN: Final = re.compile(rf"unsubscribe ({outreach_mail.OPT_OUT_TOKEN.pattern})")
+_REQUEST: Final = re.compile(r"\W*(please\W+)?(unsubscribe( me)?|opt[- ]?out|stop)(\W+please)?\W*", re.IGNORECASE)
+_OPTED_OUT: Final = SetAsideReason(Category.OPT_OUT, "The sender opted out. The contact is now marked Do not contact.")
 
 
 class MailOutcome(StrEnum):
@@ -147,7 +163,7 @@ async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime, own_addr
 
 async def case_of(tx: Tx, mail: Mail) -> CaseKey | None:
     """The case that a message refers to: by In-Reply-To and References, then by a token."""
-    references = [await sent_mail_replies.returned_message_id(tx.connection, mail.bounce)] if mail.bounce else []
+    references = [await returned_message_id(tx.connection, mail.bounce)] if mail.bounce else []
     found = await threads.case_of_messages(tx.connection, [*references, *mail.references])
     return found or await threads.case_of_token(tx.connection, [*mail.recipients, mail.subject])
 
@@ -167,7 +183,7 @@ async def enter(tx: Tx, mail: Mail, key: CaseKey | None, own_addresses: Collecti
     if filed.outcome is not MailOutcome.NOTE and filed.contact_id == case["contact_id"]:
         await addressing.keep_others(tx, mail, case, own_addresses)
     if filed.record_kind and filed.record_id:
-        await sent_mail_replies.count_answer(tx, mail, (filed.record_kind, filed.record_id))
+        await count_answer(tx, mail, (filed.record_kind, filed.record_id))
     return filed
 
 
@@ -193,7 +209,7 @@ async def _decide(
     if forwarder is Forwarder.COMPANY or (forwarder and not await _lock_case(tx, key)):
         mail = replace(mail, shared_mailbox=mail.sender)
     received = mail
-    finding = await _loop(tx, mail, own_addresses) or await sent_mail_replies.take_opt_out(tx, mail)
+    finding = await _loop(tx, mail, own_addresses) or await take_opt_out(tx, mail)
     finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await is_employees_own(tx, mail, key):
         found = await addressing.as_original(tx, mail, own_addresses)
@@ -239,7 +255,7 @@ async def _gets_receipt(tx: Tx, mail: Mail, arrived_at: datetime) -> bool:
 async def _set_aside(tx: Tx, mail: Mail, finding: SetAsideReason, key: CaseKey | None) -> Filed:
     bounce = mail.bounce
     if bounce is not None and bounce.failed:
-        await sent_mail_replies.record_bounce(tx, bounce, mail.text)
+        await record_bounce(tx, bounce, mail.text)
     contacts = await senders.contacts_of(tx, bounce.recipient if bounce else mail.sender)
     kind, id_ = key or (None, None)
     contact = contacts[0] if contacts else None
@@ -360,4 +376,100 @@ _RECEIPTS: Final = """
 _CUSTOMER_EXISTS: Final = """
     SELECT FROM crm.contacts c
     WHERE id = %s AND deleted_at IS NULL AND NOT EXISTS (SELECT FROM crm.erasures WHERE contact_id = c.id)
+"""
+
+
+async def returned_message_id(connection: Connection, bounce: Bounce) -> str:
+    """The Message-ID that the CRM gave the returned message. Unless exactly one message fits, that of the bounce."""
+    for each in (bounce.message_id, bounce.headers.get(attempts.ID_HEADER.lower(), "")):
+        if identifiers.parse_own(each):
+            return each
+    sent = await (await connection.execute(_SENT_TO, [_addresses(bounce)])).fetchall()
+    relay_id = bounce.message_id.strip("<>").partition("@")[0]
+    found = [mail for mail in sent if relay_id in _RELAY_ID.findall(mail["accepted_as"])]
+    if not found:
+        found = [mail for mail in sent if _has_subject_and_date(mail, bounce)]
+        if any(mail["resends"] for mail in found):  # it may return the earlier sending
+            return bounce.message_id
+    return str(found[0]["message_id"]) if len(found) == 1 else bounce.message_id
+
+
+async def record_bounce(tx: Tx, bounce: Bounce, text: str) -> None:
+    """Fail the message, or queue it again if it came back for a limit of the account. ``text``: of the bounce."""
+    returned = await returned_message_id(tx.connection, bounce)
+    opening = "" if attempts.cause_of(bounce.reason) is attempts.RefusalCause.MESSAGE else text[:_OPENING_LENGTH]
+    limit = next(filter(attempts.is_own_limit, (bounce.reason, *opening.split("\n\n"))), None)
+    own = identifiers.parse_own(returned)
+    words = attempts.without_recipient(limit or "", bounce.recipient)
+    if not (words and own and await transitions.hold_returned(tx, own, words, _addresses(bounce))):
+        status = "" if bounce.status == "5.0.0" or bounce.status in bounce.reason else bounce.status  # 5.0.0: no cause
+        await mail_queue.mark_bounced(tx, returned, limit or f"{status} {bounce.reason}")
+
+
+def _addresses(bounce: Bounce) -> list[str]:
+    return [spelling for each in bounce.recipients for spelling in compose.spellings(each)]
+
+
+def _has_subject_and_date(mail: Row, bounce: Bounce) -> bool:
+    """The date excludes what a person has sent from the same mailbox. A relay may set it to the time of sending."""
+    try:
+        date = parsedate_to_datetime(bounce.headers.get("date", ""))
+    except (ValueError, OverflowError):
+        return False
+    date = date.replace(tzinfo=date.tzinfo or UTC)
+    own, returned = (_ADDED_TO_SUBJECT.sub("", each) for each in (mail["subject"], bounce.headers.get("subject", "")))
+    times = filter(None, (mail["created_at"], mail["settled_at"]))
+    return own == returned and any(abs(date - each) <= _DATE_TOLERANCE for each in times)
+
+
+_SENT_TO: Final = """
+    SELECT message_id, accepted_as, subject, resends, created_at, settled_at FROM crm.outgoing_mail
+    WHERE lower(to_address) = ANY(%s) AND (message_id IS NOT NULL OR resends > 0) ORDER BY settled_at DESC LIMIT 1000
+"""
+
+
+async def take_opt_out(tx: Tx, mail: Mail) -> SetAsideReason | None:
+    """Record an opt-out by the header List-Unsubscribe, or by a reply that begins with the line "unsubscribe".
+
+    A reply with further text may hold a question. It has no finding, so that it also becomes an issue.
+    """
+    if found := _WITH_TOKEN.fullmatch(mail.subject.strip()):  # mail programs mark this message as automatic
+        sent, is_all = await outreach_mail.mail_of_link(tx.connection, found[1]), True
+    else:
+        first, _, rest = mail.text.strip().partition("\n")
+        asks = mail.finding is None and any(_REQUEST.fullmatch(each[:100]) for each in (first, mail.subject))
+        sent = await _answered(tx.connection, mail) if asks else None
+        if sent and sent["to_address"].lower() != mail.sender:
+            return None
+        is_all = not (rest if _REQUEST.fullmatch(first[:100]) else first).strip()
+    if sent is None:
+        return None
+    await outreach_mail.record_opt_out(tx, sent)
+    return _OPTED_OUT if is_all else None
+
+
+async def count_answer(tx: Tx, mail: Mail, case: CaseKey) -> None:
+    """Mark the recipient as answered, if the message replies to outreach. The first answer counts."""
+    if sent := await _answered(tx.connection, mail):
+        await tx.connection.execute(_ANSWER, sent | {"kind": case[0], "case": case[1]})
+
+
+async def _answered(connection: Connection, mail: Mail) -> Row | None:
+    """The outreach that a message refers to. Without References: the sender's newest one whose subject it repeats."""
+    own = [parsed[0] for parsed in map(identifiers.parse_own, mail.references) if parsed]
+    values = {"own": own, "sender": "" if own else mail.sender, "subject": mail.subject}
+    return await (await connection.execute(_ANSWERED, values)).fetchone()
+
+
+_ANSWERED: Final = """
+    SELECT id, outreach_id, contact_id, to_address, created_at FROM crm.outgoing_mail
+    WHERE id = ANY(%(own)s::uuid[]) AND outreach_id IS NOT NULL
+    UNION ALL SELECT m.id, outreach_id, contact_id, to_address, m.created_at
+    FROM crm.outreach_messages o JOIN crm.outgoing_mail m ON outreach_id = o.id AND lower(to_address) = %(sender)s
+    WHERE m.state = 'sent' AND position(lower(subject) IN lower(%(subject)s)) > 0
+    ORDER BY created_at DESC LIMIT 1
+"""
+_ANSWER: Final = """
+    UPDATE crm.outreach_recipients SET answered_at = now(), case_kind = %(kind)s, case_id = %(case)s
+    WHERE contact_id = %(contact_id)s AND message_id = %(outreach_id)s AND answered_at IS NULL
 """

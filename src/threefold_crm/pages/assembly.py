@@ -13,11 +13,11 @@ from typing import Any
 from fastapi import APIRouter, Request, Response
 
 from threefold_crm.model.serving_site import ServingSite
-from threefold_crm.pages import admin, customer, desk, employee, live, operating_pages, personal, public, readiness
+from threefold_crm.pages import admin, app_pages, customer, desk, employee, live, operating_pages, readiness
 from threefold_crm.pages.rendering import ENVIRONMENT, render
 
 router = APIRouter(include_in_schema=False)
-for part in (public, live, personal, customer, operating_pages, desk, readiness, employee, admin):
+for part in (app_pages, live, app_pages, customer, operating_pages, desk, readiness, employee, admin):
     router.include_router(part.router)
 
 

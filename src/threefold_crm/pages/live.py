@@ -4,7 +4,7 @@ The events hold no record data. A page that receives one requests the affected p
 with its usual permissions. The hub (datalog/change_hub.py) filters the events by the reader's permissions. The stream
 also carries the state of the site. An employee's page shows it as unknown if no heartbeat arrives for a few seconds.
 
-The stream of an employee's page of a case is also its visit (datalog/case_presence.py): colleagues see the employee for
+The stream of an employee's page of a case is also its visit (datalog/change_hub.py): colleagues see the employee for
 as long as the stream is open, and the stream sends their names.
 """
 
@@ -21,8 +21,7 @@ from fastapi import APIRouter, Depends, Request
 from fastapi.responses import StreamingResponse
 
 from threefold_crm.crm_services import edge_services_of, services_of
-from threefold_crm.datalog.case_presence import REPEAT_INTERVAL_S, CaseVisit
-from threefold_crm.datalog.change_hub import EVERYTHING, ChangeHub
+from threefold_crm.datalog.change_hub import EVERYTHING, REPEAT_INTERVAL_S, CaseVisit, ChangeHub
 from threefold_crm.model.permissions import Actor
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.request_context import RequestContext, request_context

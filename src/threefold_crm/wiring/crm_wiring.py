@@ -39,7 +39,7 @@ from threefold_crm.exchange.webhook_delivery import DeliveryWorker, WebhookClien
 from threefold_crm.mail_out import outreach_mail
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.serving_site import UNNAMED
-from threefold_crm.pages.admin.records_client import RecordsClient
+from threefold_crm.pages.admin.take_back import RecordsClient
 from threefold_crm.pages.rendering import STATIC
 from threefold_crm.readiness.plan.reminders import reminding
 from threefold_crm.sample.company import SampleCompany, load_company

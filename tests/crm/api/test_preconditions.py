@@ -7,7 +7,7 @@ from fastapi import Request
 from starlette.exceptions import HTTPException
 
 from threefold.kernel.errors import BadInput
-from threefold_crm.api import preconditions
+from threefold_crm.api import replies
 
 
 def request(name: str, *values: str) -> Request:
@@ -18,7 +18,7 @@ async def based_on(*values: str, current: int = 3) -> int:
     async def read() -> int:
         return current
 
-    return await preconditions.require_if_match(request("if-match", *values)).version(read)
+    return await replies.require_if_match(request("if-match", *values)).version(read)
 
 
 @pytest.mark.parametrize(
@@ -40,15 +40,15 @@ async def test_several_header_lines_are_one_list() -> None:
 @pytest.mark.parametrize("sent", ["", "3", '"x"', '"3', '""', '"3" "4"', '*, "3"'])
 def test_invalid_and_missing_etags_are_refused(sent: str) -> None:
     with pytest.raises(BadInput, match="an ETag like"):
-        preconditions.require_if_match(request("if-match", sent))
+        replies.require_if_match(request("if-match", sent))
     with pytest.raises(HTTPException) as caught:
-        preconditions.require_if_match(request("accept", "*/*"))
+        replies.require_if_match(request("accept", "*/*"))
     assert caught.value.status_code == 428
 
 
 def test_if_none_match_supports_weak_tags_lists_and_wildcards() -> None:
     for sent in ('"3"', 'W/"3"', '"1", W/"3"', "*", '"3-gzip"'):
-        assert preconditions.unchanged(request("if-none-match", sent), '"3"')
+        assert replies.unchanged(request("if-none-match", sent), '"3"')
     for sent in ('"4"', 'W/"33"', "3", ""):
-        assert not preconditions.unchanged(request("if-none-match", sent), '"3"')
-    assert not preconditions.unchanged(request("accept", "*/*"), '"3"')
+        assert not replies.unchanged(request("if-none-match", sent), '"3"')
+    assert not replies.unchanged(request("accept", "*/*"), '"3"')

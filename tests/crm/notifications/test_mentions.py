@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 
 from threefold_crm.clocks import case_states
-from threefold_crm.datalog.case_presence import LIFETIME_S, WRITING, CasePresence, CaseVisit
+from threefold_crm.datalog.change_hub import LIFETIME_S, WRITING, CasePresence, CaseVisit
 from threefold_crm.notifications import events, unread
 
 NAMES = ("Zoë Müller", "Ann", "Ann Marie Berg", "Emil Ek", "Emil Ekman", "Łukasz O'Neil", "Jean-Luc Roux", "王 芳")

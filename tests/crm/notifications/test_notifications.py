@@ -22,8 +22,7 @@ from tests.support.waiting import HANG_S, next_poll, until
 from threefold.kernel.clock import SystemClock
 from threefold_crm.cases import cases
 from threefold_crm.clocks.escalation import escalation
-from threefold_crm.datalog.case_presence import CaseVisit
-from threefold_crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
+from threefold_crm.datalog.change_hub import NOTIFICATIONS, CaseVisit, ChangeHub
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
 from threefold_crm.model.crm_errors import Conflict, Invalid

@@ -28,7 +28,7 @@ from threefold.ui.printing.document import Document
 from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
-from threefold_crm.pages.readiness import incident_changes, incident_pages, incident_review
+from threefold_crm.pages.readiness import incident_changes, incident_pages
 from threefold_crm.pages.rendering import ENVIRONMENT
 from threefold_crm.readiness.incidents import filed_timeline
 from threefold_crm.readiness.outreach import outreach_messages, waves
@@ -314,7 +314,7 @@ async def test_the_export_is_equal_for_equal_data_and_names_no_customer(env: Crm
 
 async def test_customers_find_nothing_of_incidents(env: Crm, pages: World) -> None:
     incident = (await post(pages, "/incidents", scenario="attack"))["id"]
-    routers = (incident_pages.router, incident_changes.router, incident_review.router)
+    routers = (incident_pages.router, incident_changes.router, incident_pages.review_router)
     routes: list[Any] = [route for router in routers for route in router.routes if hasattr(route, "methods")]
     targets = {(min(route.methods), route.path.format(incident=incident, step=incident)) for route in routes}
     assert len(targets) > 15

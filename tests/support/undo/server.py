@@ -17,7 +17,7 @@ import psycopg
 from tests.support.sites.protect_process import HANG_S, Process, Site, site
 from tests.support.waiting import next_poll
 from threefold.ui.web.undo.backend import Json, RecordsBackend
-from threefold_crm.pages.admin.records_client import RecordsClient
+from threefold_crm.pages.admin.take_back import RecordsClient
 
 TOKEN = "the-token-of-the-tests"
 ADA = {"name": "Ada"}

@@ -28,7 +28,7 @@ from tests.support.undo.server import ADA, TOKEN, commit, finished, past_copies
 from tests.support.waiting import until
 from threefold.features.console.jobs.job_record import load_job
 from threefold.features.console.restored_files import remove_expired
-from threefold_crm.pages.admin.records_client import RecordsClient
+from threefold_crm.pages.admin.take_back import RecordsClient
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 ODD_NAMES = [b"<b>x<b> & \"y\" 'z'.html", b"two\r\nlines", b"--into=x", b"...", b"\xff\xfe", "زبیدہ %41.pdf".encode()]

@@ -27,13 +27,15 @@ from threefold.host.up.up_lock import hold_up_lock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.settings.home import Home
-from threefold_crm.commands.demo.closing_summaries import (
+from threefold_crm.commands.demo.narrators import (
+    closing_note,
     failover_closing_note,
     failover_table,
     incident_closing_note,
     incident_tables,
+    make_narrator,
+    outcome_table,
 )
-from threefold_crm.commands.demo.narrators import closing_note, make_narrator, outcome_table
 from threefold_crm.commands.demo.options import DemoOptions
 from threefold_crm.demo.acts import RECOVERED, play
 from threefold_crm.demo.failover_demo import play_failover

@@ -4,11 +4,13 @@ Two users may have the same form open. The second one to save sees the changes o
 chooses for each field, so that no change is overwritten by accident and no typed text is lost.
 
 Before a form is sent, `reading` tells it how a typed date, time or number is read (typed.js).
+
+A page asks before it deletes customers who have open issues or a login. The API deletes without a question.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
@@ -24,7 +26,6 @@ from threefold_crm.model.crm_errors import Conflict, Invalid, InvalidValue, Stal
 from threefold_crm.model.field_validation import Writing, parse_text
 from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType, RecordType
 from threefold_crm.pages import record_forms
-from threefold_crm.pages.employee import delete_question
 from threefold_crm.pages.employee.record_page import record_response
 from threefold_crm.pages.formatting import instant
 from threefold_crm.pages.record_forms import writing_of
@@ -39,12 +40,14 @@ from threefold_crm.pages.staff import (
     version_of,
     with_message,
 )
-from threefold_crm.records import related
+from threefold_crm.records import deleted_customers, related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
 router = APIRouter(include_in_schema=False)
 _TYPES: Final = (FieldType.TIME, FieldType.DATE, FieldType.CENTS, FieldType.INTEGER)
+
+_APPEND_TO_PAGE: Final = {"HX-Retarget": "#main", "HX-Reswap": "beforeend"}
 
 
 @router.get("/typed/{name}")
@@ -280,7 +283,7 @@ async def delete(request: Request, ctx: CurrentContext, kind: str, record: str) 
     require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.DELETE, of.name)
     version = version_of(text_fields(await form_of(request)).get("version", ""))
-    if question := await delete_question.ask(request, ctx, of, [id_]):
+    if question := await ask_before_deleting(request, ctx, of, [id_]):
         return question
 
     async def work(tx: Tx) -> Reply:
@@ -318,3 +321,21 @@ async def erase(request: Request, ctx: CurrentContext, record: str) -> Response:
     if reply.status < 400:
         ctx.audit_action("erased", "contacts", id_)
     return to_response(reply)
+
+
+async def ask_before_deleting(
+    request: Request, ctx: RequestContext, kind: RecordType, ids: Sequence[UUID], *, target: str = ""
+) -> Response | None:
+    """Return a dialog that repeats the request with a confirmation, or None if the deletion can go on.
+
+    ``target``: the selector of the element that the response to the repeated request replaces.
+    """
+    form = await form_of(request)
+    if form.get("confirmed") == "true":
+        return None
+    async with ctx.read() as connection:
+        active = await deleted_customers.still_active(connection, kind, ids)
+    if not active:
+        return None
+    context = {"kind": kind, "count": len(ids), "active": active, "sent": form.multi_items(), "target": target}
+    return render(request, "employee/delete_question.html", context, status=422, headers=_APPEND_TO_PAGE)

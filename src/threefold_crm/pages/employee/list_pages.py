@@ -19,7 +19,7 @@ from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType
 from threefold_crm.notifications import unread
 from threefold_crm.pages import list_urls, record_forms
-from threefold_crm.pages.employee import delete_question
+from threefold_crm.pages.employee import editing
 from threefold_crm.pages.employee.record_actions import get_or_create_tag
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import (
@@ -205,7 +205,9 @@ async def bulk(request: Request, ctx: CurrentContext, kind: str) -> Response:
     items = [_item(str(text)) for text in form.getlist("item")]
     action = texts.get("do", "")
     ids = [id_ for id_, _ in items]
-    if action == "delete" and (question := await delete_question.ask(request, ctx, of, ids, target="#list-rows")):
+    if action == "delete" and (
+        question := await editing.ask_before_deleting(request, ctx, of, ids, target="#list-rows")
+    ):
         return question
     try:
         reply = await ctx.write(_batch(of, action, items, texts))

@@ -9,7 +9,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
 from threefold_crm.crm_services import edge_services_of, services_of
-from threefold_crm.datalog.case_presence import WRITING, CaseVisit
+from threefold_crm.datalog.change_hub import WRITING, CaseVisit
 from threefold_crm.mail_in import stored_mail
 from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.model.permissions import Actor

@@ -1,11 +1,15 @@
-"""The list of incidents, the page of one, and the scripts beside an issue or a call.
+"""The pages of incidents: the list, the page of one with its review, and the scripts beside an issue or a call.
 
 The parts of an incident's page are template blocks that htmx requests one by one. Each request reads only the data of
 its part.
+
+An incident is resolved and reopened here too, and its review is printed as a PDF.
 """
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Mapping, Sequence
 from datetime import UTC, tzinfo
 from typing import Annotated, Any, Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
@@ -13,23 +17,116 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import RedirectResponse
 
+from threefold.ui.printing.document import Document
 from threefold_crm.model.record_types import CASES
 from threefold_crm.pages.clocks import database_now
 from threefold_crm.pages.query_parameters import OptionalNumber, id_or_none
-from threefold_crm.pages.readiness import incident_changes, incident_review
+from threefold_crm.pages.readiness import incident_changes
+from threefold_crm.pages.readiness.incident_changes import saved, submitted
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
-from threefold_crm.readiness.incidents import filed_timeline, incident_steps, incidents, measures
+from threefold_crm.readiness.damage import estimates as damage
+from threefold_crm.readiness.incidents import filed_timeline, incident_steps, incidents, measures, resolution
 from threefold_crm.readiness.incidents import filled_scripts as scripts
 from threefold_crm.readiness.outreach import results as outreach
 from threefold_crm.readiness.plan import plan_rows as plan_tables
 from threefold_crm.readiness.plan.part_types import BOARD, SCENARIOS, span
-from threefold_crm.request_context import Connection, CurrentContext, Row
+from threefold_crm.readiness.plan.plan_reading import board
+from threefold_crm.records import related
+from threefold_crm.request_context import Connection, CurrentContext, Row, Tx
+
+review_router = APIRouter(include_in_schema=False)
 
 router = APIRouter(include_in_schema=False)
 _PAGE_SIZE: Final = 50
 _MAX_PAGE: Final = 100_000
 _SHOWN_ENTRIES: Final = 100
+
+
+async def owners(connection: Connection, members: Sequence[Mapping[str, Any]]) -> list[str]:
+    """The names that are suggested as owners: the board, then the employees."""
+    employees = await related.staff(connection)
+    return list(dict.fromkeys([*(row["name"] for row in members), *(row["full_name"] for row in employees)]))
+
+
+@review_router.get("/incidents/{incident}/resolve")
+async def resolve_form(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    require_staff(ctx.actor)
+    async with ctx.read() as connection:
+        row = await incidents.leading(connection, id_of(incident))
+        warnings = await resolution.closing_warnings(connection, row["id"])
+        open_steps = sum(step["done_at"] is None for step in await incident_steps.steps_of(connection, row["id"]))
+    context = {"incident": row, "warnings": warnings, "open_steps": open_steps}
+    return render(request, "readiness/incident_resolve.html", context)
+
+
+@review_router.post("/incidents/{incident}/resolve")
+async def resolve(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    values, id_ = (
+        incident_changes.values_of(incident_changes.RESOLUTION, await submitted(request, ctx)),
+        id_of(incident),
+    )
+    message = "The incident is resolved."
+    return await saved(ctx, lambda tx: resolution.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
+
+
+@review_router.post("/incidents/{incident}/reopen")
+async def reopen(ctx: CurrentContext, incident: str) -> Response:
+    require_staff(ctx.actor)
+    id_ = id_of(incident)
+    return await saved(ctx, lambda tx: resolution.reopen(tx, id_), "The incident is open again.", f"/incidents/{id_}")
+
+
+@review_router.get("/incidents/{incident}/review")
+async def review_page(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    require_staff(ctx.actor)
+    async with ctx.read() as connection:
+        row = await incidents.leading(connection, id_of(incident))
+        read, names = await resolution.read(connection, row), await owners(connection, await board(connection))
+        context: dict[str, Any] = {"incident": row, "tab": "review", "review": read, "owners": names}
+        if request.headers.get("hx-target") != "review-actions":
+            context["damage"] = await damage.figures(connection, row["id"])
+    context |= {"objectives": measures.objective_rows(read.measures), "duration": span}
+    return render(
+        request, "readiness/incident_review.html", context | incident_changes.form_of(incident_changes.FINDINGS, row)
+    )
+
+
+@review_router.post("/incidents/{incident}/review")
+async def save_review(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    """Save the findings of a review. With ``complete`` in the form, also mark the incident as reviewed."""
+    texts, id_ = await submitted(request, ctx), id_of(incident)
+    values, complete = incident_changes.changes_of(incident_changes.FINDINGS, texts), texts.get("complete") == "true"
+
+    async def save(tx: Tx) -> None:
+        await incidents.change(tx, id_, values)
+        if complete:
+            await resolution.complete_review(tx, id_)
+
+    return await saved(ctx, save, "The review is complete." if complete else "Saved.", f"/incidents/{id_}/review")
+
+
+@review_router.post("/incidents/{incident}/actions")
+async def add_action(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    values, id_ = incident_changes.values_of(incident_changes.ACTION, await submitted(request, ctx)), id_of(incident)
+    return await saved(ctx, lambda tx: incident_steps.add(tx, id_, **values, of_review=True), "The action is added.")
+
+
+@review_router.get("/incidents/{incident}/report.pdf")
+async def report(ctx: CurrentContext, incident: str) -> Response:
+    require_staff(ctx.actor)
+    async with ctx.read() as connection:
+        row = await incidents.leading(connection, id_of(incident))
+        document = await resolution.report(connection, row)
+    name = f"incident-{row['began_at']:%Y-%m-%d}.pdf"
+    headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}
+    return Response(await asyncio.to_thread(_pdf, document), media_type="application/pdf", headers=headers)
+
+
+def _pdf(document: Document) -> bytes:
+    from threefold.ui.printing.pdf import to_pdf  # noqa: PLC0415 - reportlab is slow to import
+
+    return to_pdf(document)
 
 
 @router.get("/incidents")
@@ -151,7 +248,7 @@ async def _customers(connection: Connection, incident: Row) -> dict[str, Any]:
 
 async def _board(connection: Connection, _: Row) -> dict[str, Any]:
     board = await plan_tables.listed(connection, BOARD)
-    return {"board": board, "owners": await incident_review.owners(connection, board)}
+    return {"board": board, "owners": await owners(connection, board)}
 
 
 _PARTS: Final = {
@@ -164,4 +261,4 @@ _PARTS: Final = {
 }
 
 router.include_router(incident_changes.router)
-router.include_router(incident_review.router)
+router.include_router(review_router)

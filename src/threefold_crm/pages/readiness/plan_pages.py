@@ -35,7 +35,6 @@ from threefold_crm.readiness.plan import (
     placeholders,
     plan_contents,
     plan_entries,
-    plan_history,
     plan_reading,
     plan_rows,
     plan_versions,
@@ -78,7 +77,7 @@ async def change(ctx: RequestContext, action: Callable[[Tx], Awaitable[object]])
 
 async def history_tab(request: Request, ctx: RequestContext, page: int = 1) -> Response:
     async with ctx.read() as connection:
-        rows = await plan_history.changes(
+        rows = await plan_reading.history(
             connection, offset=(page - 1) * _HISTORY_PAGE_SIZE, limit=_HISTORY_PAGE_SIZE + 1
         )
     context = {"rows": rows[:_HISTORY_PAGE_SIZE], "page": page, "more": len(rows) > _HISTORY_PAGE_SIZE}

@@ -1,5 +1,5 @@
 // The service worker: signs requests with this device's proof, caches the shell (static files, no data), and shows the
-// offline page without a connection. pages/public.py inserts the constants PARTS and SHELL before this text.
+// offline page without a connection. pages/app_pages.py inserts the constants PARTS and SHELL before this text.
 //
 // Invariant: the worker signs no navigation except GET. Another site can make the browser navigate here with POST, and
 // the server would accept the signed request. The CRM's own pages make changes with fetch, which other sites cannot use.

@@ -1,7 +1,9 @@
-"""Reads the whole plan in one snapshot. It only reads, so it works on a standby.
+"""Reads the whole plan in one snapshot, and its history. It only reads, so it works on a standby.
 
 `export_plan` returns the plan as plain data for JSON. The stores keep this form, so its field names are part of a
 format.
+
+The history comes from the data log: who changed what, and when.
 """
 
 from __future__ import annotations
@@ -11,12 +13,25 @@ from datetime import date
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
+from psycopg import sql
 from psycopg.pq import TransactionStatus
 
 from threefold.kernel.parsing.time_text import iso
+from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.readiness.plan import plan_rows
 from threefold_crm.readiness.plan.approved_scripts import approved_scripts
-from threefold_crm.readiness.plan.part_types import AGREEMENTS, BOARD, PRIORITIES, SCENARIOS, SCRIPTS, STEPS
+from threefold_crm.readiness.plan.part_types import (
+    AGREEMENTS,
+    BOARD,
+    LABELS,
+    PARTS,
+    PRIORITIES,
+    SCENARIOS,
+    SCRIPTS,
+    STEPS,
+    PlanPart,
+    text_of,
+)
 from threefold_crm.readiness.plan.plan_contents import Entry, Plan, findings_of, objectives_of, substitute_of
 from threefold_crm.readiness.plan.printed_plan import document_of
 from threefold_crm.request_context import Connection, Row
@@ -29,6 +44,21 @@ _SEATS: Final = """
            coalesce(u.full_name, 'Extra seat ' || s.number) AS name
     FROM crm.plan_seats s LEFT JOIN crm.users u ON u.id = s.user_id WHERE s.deleted_at IS NULL ORDER BY s.number
 """
+
+_PARTS: Final = {part.table: part for part in PARTS.values()}
+# crm.log has no index on `kind`, so the entries are found by the ids of their rows.
+_HISTORY: Final = """
+    SELECT l.kind, l.record_id, l.op, l.at, l.changes, e.title, e.scenario, e.number,
+           coalesce(e.approved_by, u.full_name) AS who, e.removed AND l.version = e.version AS restorable
+    FROM ({}
+          UNION ALL SELECT id, version, title, scenario, false, number, approved_by FROM crm.plan_script_versions
+          UNION ALL SELECT id, version, note, NULL, false, number, approved_by FROM crm.plan_versions
+    ) e (id, version, title, scenario, removed, number, approved_by)
+    CROSS JOIN LATERAL (SELECT * FROM crm.log WHERE record_id = e.id OFFSET 0) l
+    LEFT JOIN crm.users u ON u.id = l.actor
+    ORDER BY l.at DESC, l.position DESC OFFSET %s LIMIT %s
+"""
+_ENTRIES: Final = "SELECT id, version, {}, {}, deleted_at IS NOT NULL, NULL::integer, NULL::text FROM {}"
 
 
 async def read_plan(connection: Connection) -> Plan:
@@ -123,3 +153,58 @@ def _member(row: Entry) -> dict[str, Any]:
 
 def _script(row: Entry) -> dict[str, Any]:
     return {"id": str(row["id"]), **_pick(row, "title", "channel", "language", "subject", "body", "version")}
+
+
+async def history(connection: Connection, *, offset: int, limit: int) -> list[Row]:
+    """The changes, newest first, each with at, who, what, title and changes (label, old, new).
+
+    ``restore``: for a removed entry, its part and its id as a path; else empty.
+    """
+    entries = sql.SQL(" UNION ALL ").join(
+        sql.SQL(_ENTRIES).format(
+            sql.Identifier(part.title),
+            sql.SQL("scenario" if part in (STEPS, SCRIPTS) else "NULL::text"),
+            sql.Identifier("crm", part.table),
+        )
+        for part in PARTS.values()
+    )
+    cursor = await connection.execute(sql.SQL(_HISTORY).format(entries), [offset, limit])
+    return [_described(row) for row in await cursor.fetchall()]
+
+
+def _described(row: Row) -> Row:
+    title = f"{LABELS['scenario'].get(row['scenario'], '')}: {row['title']}" if row["scenario"] else row["title"]
+    entry = {"at": row["at"], "who": row["who"] or "The system", "title": title, "changes": [], "restore": ""}
+    part = _PARTS.get(row["kind"])
+    if part is None:
+        of = "the plan" if row["kind"] == "plan_versions" else "a script"
+        return entry | {"what": f"approved version {row['number']} of {of}"}
+    changed = row["changes"] or {}
+    article = "an" if part.one[0] in "aeiou" else "a"
+    return entry | {
+        "what": f"{_verb(row['op'], changed)} {article} {part.one}",
+        "changes": _field_changes(part, changed),
+        "restore": f"{part.name}/{row['record_id']}" if row["restorable"] else "",
+    }
+
+
+def _verb(op: str, changed: Row) -> str:
+    if op == "create":
+        return "added"
+    if "deleted_at" in changed:
+        return "removed" if changed["deleted_at"][1] else "restored"
+    return "moved" if "position" in changed else "changed"
+
+
+def _field_changes(part: PlanPart, changed: Row) -> list[tuple[str, ...]]:
+    return [
+        (field.title, *(_shown(field, value) for value in changed[field.name]))
+        for field in part.fields
+        if field.name in changed
+    ]
+
+
+def _shown(field: Field, value: Any) -> str:
+    if field.type is FieldType.BOOLEAN:
+        return "yes" if value else "no"
+    return LABELS.get(field.name, {}).get(value) or text_of(field, value)

@@ -1,8 +1,12 @@
-"""Public pages: signing in, joining, the offline page, the service worker.
+"""The pages of the app itself, which are the same for all roles: signing in, devices, and working offline.
 
-They show no data, so they need no session. The service worker's script begins with the list of files that it caches
-(the shell). Their URLs contain a digest of the content: when a file changes, the script changes too, and browsers
-fetch both. The script also has a digest of the offline pages, which name the company and the plan's page.
+The public pages (signing in, joining, the offline page, the service worker) show no data, so they need no session. The
+service worker's script begins with the list of files that it caches (the shell). Their URLs contain a digest of the
+content: when a file changes, the script changes too, and browsers fetch both. The script also has a digest of the
+offline pages, which name the company and the plan's page.
+
+Every user has two personal pages: devices and signing in, and the outbox of this device. Scripts fill them with data
+from /connect and from the device. The server renders the frame and, for a customer, their contact data.
 """
 
 from __future__ import annotations
@@ -10,16 +14,19 @@ from __future__ import annotations
 import hashlib
 import json
 from functools import cache
-from typing import Final
+from typing import Any, Final
 
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
 from threefold_crm.crm_services import edge_services_of, is_desk, services_of
 from threefold_crm.mail_in import mime
+from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages import call_form
-from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, static
+from threefold_crm.pages.rendering import ENVIRONMENT, STATIC, render, static
+from threefold_crm.records import service as records
+from threefold_crm.request_context import CurrentContext
 
 router = APIRouter()
 
@@ -51,6 +58,8 @@ _SHELL: Final = (
     "vendor/htmx.min.js",
     "icons/mark.svg",
 )
+
+personal_router = APIRouter()
 
 
 @router.get("/sw.js")
@@ -109,3 +118,18 @@ def _page(request: Request, template: str, **context: object) -> Response:
         site=ServingSite(plan_url=edge_services_of(request).site().plan_url), **context
     )
     return Response(body, media_type="text/html; charset=utf-8", headers={"Cache-Control": _REVALIDATE})
+
+
+@personal_router.get("/me")
+async def me(request: Request, ctx: CurrentContext) -> Response:
+    contact: dict[str, Any] | None = None
+    if ctx.actor.contact is not None:
+        async with ctx.read() as connection:
+            contact = await records.get(connection, ctx.actor, RECORD_TYPES["contacts"], ctx.actor.contact)
+        ctx.audit_view("contacts", ctx.actor.contact)
+    return render(request, "me.html", {"contact": contact})
+
+
+@personal_router.get("/outbox")
+async def outbox(request: Request, ctx: CurrentContext) -> Response:  # noqa: ARG001 - `ctx` requires a signed-in user
+    return render(request, "outbox.html")
