@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 from tests.support.plain_output import assert_plain
-from threefold.cli.check.view import essential, finding_lines
+from threefold.cli.check.run import essential, finding_lines
 from threefold.cli.shared.output import Output
 from threefold.health.checks.on_request import Checked, verdict
 from threefold.health.checks.store_files import obstacle_finding

@@ -27,8 +27,7 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.finding import Finding, Severity, json_fields
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import plural
 from threefold.protect.files.restoring.restore_result import PathTally

@@ -7,12 +7,12 @@ from dataclasses import replace
 import pytest
 
 from tests.support.statuses import PRIMARY, status_of
-from threefold.cli.check.view import essential, finding_lines
+from threefold.cli.check.run import essential, finding_lines
 from threefold.cli.shared import invocation
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary, view
 from threefold.cli.status.all_systems import systems_lines
-from threefold.health.alerts.event_words import of_outage
+from threefold.health.alerts.event_rules import of_outage
 from threefold.health.monitor.faults import of_protection
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.causes import events_of

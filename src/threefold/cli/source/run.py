@@ -34,7 +34,7 @@ from threefold.health.monitor.endpoint import serve_metrics
 from threefold.health.rules.protection import Protection
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.finding import json_fields
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration, plural, size
 from threefold.kernel.report import log_event

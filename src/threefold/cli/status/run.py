@@ -1,10 +1,17 @@
-"""`threefold status`: measures whether the database is protected now, and shows the state of its parts."""
+"""`threefold status`: measures whether the database is protected now, and shows the state of its parts.
+
+With ``--accept-loss``, it records the decision to go on without the commits that a new primary lacks.
+"""
 
 from __future__ import annotations
 
+import getpass
 import io
+import os
+import socket
 import time
 from contextlib import redirect_stderr
+from dataclasses import replace
 
 import typer
 from rich.markup import escape
@@ -13,7 +20,6 @@ from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.lost_settings import naming_other_systems
 from threefold.cli.status import check, summary, view
-from threefold.cli.status.accept_loss import accept_loss
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
@@ -21,16 +27,20 @@ from threefold.features.registered import FEATURES
 from threefold.health.checks.site_stores import site_finding
 from threefold.health.checks.survival import worth_saying
 from threefold.health.status.collector import read_protection, read_status, read_systems
-from threefold.health.status.json_form import status_json, systems_json
+from threefold.health.status.json_form import loss_json, status_json, systems_json
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.machine.open_files import raise_open_file_limit
+from threefold.kernel.output.words import sentence
 from threefold.protect.components import open_unchecked
+from threefold.protect.reports.lost_commits import describe
+from threefold.protect.reports.stored_losses import StoredLosses
 from threefold.settings.deployment_reader import deployment_of, ownership_of
 from threefold.settings.no_credentials import credential_remedies
 from threefold.settings.sections.sections import Settings
+from threefold.storage.quorum.recovery_reader import read_extent
 from threefold.storage.stores.connecting.connection_policy import CallerRole
 
 
@@ -114,3 +124,32 @@ def up_is_stopped(settings: Settings) -> bool:
         return False
     has_local_stores = any((settings.folder / local_files.STORAGE / store.name).is_dir() for store in settings.store)
     return has_local_stores and is_free(settings.folder)
+
+
+async def accept_loss(given: StatusOptions) -> None:
+    if given.check or given.all_systems:
+        raise BadInput("--accept-loss cannot be combined with --check or --all", hint="name the system with --system")
+    async with given.open("status") as parts:
+        stored = StoredLosses(parts.stores, parts.keyring, parts.clock)
+        losses = await stored.read((await read_extent(parts.stores, parts.keyring, parts.clock)).earlier)
+        loss = next(
+            (each for each in losses if each.id == given.accept_loss and (each.undecided or each.accepted)), None
+        )
+        if loss is None:
+            undecided = ", ".join(str(each.id) for each in losses if each.undecided)
+            hint = f"undecided: {undecided}; `threefold status` describes them" if undecided else "no loss is undecided"
+            raise BadInput(f"loss {given.accept_loss} not found", hint=hint)
+        accepted = await stored.accept(loss, f"{_user()} on {socket.gethostname()}")
+    given.output.report(
+        {"loss": loss_json(replace(loss, accepted=accepted))},
+        escape(sentence(describe(loss))),
+        f"Accepted by {escape(accepted.by)} at {accepted.at}.",
+        "`threefold prune` may now delete what recovers this loss, as \\[retention] allows.",
+    )
+
+
+def _user() -> str:
+    try:
+        return getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        return f"user {os.getuid()}"

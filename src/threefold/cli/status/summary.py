@@ -16,7 +16,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.output import Finished
 from threefold.cli.status import view
-from threefold.cli.status.files import COLOURS, gap_lines, hint_lines
+from threefold.cli.status.view import COLOURS, gap_lines, hint_lines
 from threefold.health.rules.causes import Event, events_of, what_happened, with_one_restart
 from threefold.health.rules.protection import Assessment, says_more
 from threefold.health.status import status_words

@@ -1,11 +1,16 @@
-"""The output of `threefold status --verbose`: the protection with its reasons, the leader, the stores and the rest."""
+"""The output of `threefold status --verbose`: the protection with its reasons, the leader, the stores and the files.
+
+The default output (summary.py) uses some of these lines.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from shlex import quote
+from typing import Final
 
 from rich.console import RenderableType
 from rich.markup import escape
@@ -13,21 +18,30 @@ from rich.table import Table
 
 from threefold.cli.shared.output import Finished, remedy_for_user
 from threefold.cli.shared.terminal_format import facts_table, table
-from threefold.cli.status.files import COLOURS, files_lines, hint_lines, indented
 from threefold.features.registered import FEATURES
-from threefold.health.rules.protection import Assessment, LeaderSeen, StoreSeen
+from threefold.health.requirements.applications import NO_FILES, without_files
+from threefold.health.rules.protection import Assessment, LeaderSeen, Protection, StoreSeen
 from threefold.health.status import status_words
 from threefold.health.status.recovery_outlook import LONG_LOG_HINT, basis, long_log
 from threefold.health.status.status_lines import LineScope, StatusLine, StatusTable, Tone
-from threefold.health.status.status_words import open_fork_text
+from threefold.health.status.status_words import TONES, files_remarks, files_rpo_text, open_fork_text
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.kernel.output.finding import Severity, Trait
 from threefold.kernel.output.remedy import steps_of
 from threefold.kernel.output.words import duration, size
 from threefold.postgres.host_choice import HostRole, HostState
+from threefold.protect.applications.left_out import DATABASE
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.estimate.estimate import about
+
+COLOURS: Final = {
+    Tone.BAD: "red",
+    Tone.UNKNOWN: "yellow",
+    Tone.WARNING: "yellow",
+    Tone.GOOD: "green",
+    Tone.NAME: "bold",
+}
 
 
 def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
@@ -188,3 +202,50 @@ def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives:
             str(leader.puts_per_store.get(line.name, 0)),
         )
     return rows
+
+
+def hint_lines(remedy: str) -> list[str]:
+    """Show the remedy of a finding below it, if it has one."""
+    return [Finished(f"  [bold]hint:[/] {indented(remedy_for_user(remedy))}")] if remedy else []
+
+
+def indented(hint: str) -> str:
+    """A hint as markup, with its further lines below the first."""
+    return escape(hint).replace("\n", "\n" + " " * len("  hint: "))
+
+
+def gap_lines(status: ProtectionStatus) -> list[str]:
+    """Name what is not protected although it changes no state, and the notes with their remedies."""
+    in_state = {each.subject for each in status.left_out if each.kind == DATABASE}
+    lines: list[str] = []
+    for gap in (without_files(each) for each in status.applications if each.database not in in_state):
+        lines += [Finished(f"[yellow]{escape(gap.text)}[/]"), *hint_lines(gap.remedy)]
+    if not lines and not status.files:
+        lines.append(NO_FILES)
+
+    lines += map(escape, files_remarks(replace(status, accepted=(), notes=())))
+    lines += [Finished(escape(f"{each.id}, accepted: {each.text}")) for each in status.accepted]
+    for note in status.notes:
+        lines += [Finished(escape(note.text)), *hint_lines(note.remedy)]
+    return lines
+
+
+def files_lines(status: ProtectionStatus) -> list[RenderableType]:
+    if not status.files:
+        return [*gap_lines(status)]
+    rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
+    for each in status.files:
+        known = each.status
+        rows.add_row(
+            each.wanted.name,
+            coloured(each.protection),
+            files_rpo_text(each),
+            "" if known is None else "yes" if each.synchronous else "no",
+            f"{known.files:,}" if known else "",
+            size(known.bytes) if known else "",
+        )
+    return [rows, *gap_lines(status)]
+
+
+def coloured(state: Protection) -> str:
+    return f"[{COLOURS[TONES[state]]}]{state}[/]"

@@ -7,8 +7,7 @@ from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import in_image
-from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.finding_format import slug
+from threefold.kernel.output.finding import Finding, Severity, slug
 from threefold.kernel.output.progress import NoProgress
 from threefold.postgres.binaries import Binaries
 from threefold.protect.snapshot.server_configuration import record_server

@@ -25,8 +25,7 @@ from dataclasses import replace
 from datetime import timedelta
 
 from threefold.health.rules.protection import SERVER_STARTING
-from threefold.kernel.output.finding import Finding, Severity, Trait
-from threefold.kernel.output.finding_format import slug
+from threefold.kernel.output.finding import Finding, Severity, Trait, slug
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS

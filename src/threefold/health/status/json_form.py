@@ -12,7 +12,7 @@ from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.full_line import current_line
 from threefold.health.rules.protection import state_of
 from threefold.health.status.system_status import ProtectionStatus, StandingSeen, SystemStatus
-from threefold.kernel.output.finding_format import json_fields
+from threefold.kernel.output.finding import json_fields
 from threefold.kernel.output.json_value import json_value
 from threefold.protect.applications.left_out import LeftOut
 from threefold.protect.reports.files_beacon import set_record

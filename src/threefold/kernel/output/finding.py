@@ -1,4 +1,4 @@
-"""The one type in which every check reports its result. Pure.
+"""The one type in which every check reports its result, with its spelling for programs. Pure.
 
 A finding is data. Its texts are only for people: no rule searches or rewrites them, because they contain names from the
 user's system. The code that sees a fault states in the other fields what the rules need to know.
@@ -6,6 +6,7 @@ user's system. The code that sees a fault states in the other fields what the ru
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import KW_ONLY, dataclass, replace
 from enum import StrEnum
@@ -154,3 +155,19 @@ class Finding:
 def gravest_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Sort findings by their severity, and keep the order of those with the same one."""
     return tuple(sorted(findings, key=lambda each: -each.severity.rank))
+
+
+def slug(name: str) -> str:
+    """Spell a fixed name as a part of an id: "wal-level" for "wal_level"."""
+    return re.sub(r"[\W_]+", "-", name.lower()).strip("-")
+
+
+def json_fields(finding: Finding) -> dict[str, str]:
+    """Return the fields that a finding has in every JSON output."""
+    return {
+        "id": finding.id,
+        "severity": finding.severity.value,
+        "cause": finding.cause,
+        "consequence": finding.consequence,
+        "remedy": finding.remedy,
+    }

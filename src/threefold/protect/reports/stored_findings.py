@@ -21,8 +21,8 @@ from threefold.kernel.output.finding import (
     Origin,
     Severity,
     Trait,
+    json_fields,
 )
-from threefold.kernel.output.finding_format import json_fields
 from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, FreeText, ManualPage, Remedy, RunsAs, parts_of
 

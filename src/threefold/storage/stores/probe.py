@@ -36,8 +36,7 @@ from functools import lru_cache
 from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.finding_format import slug
+from threefold.kernel.output.finding import Finding, Severity, slug
 from threefold.storage.line.sharing import in_background
 from threefold.storage.stores import failures
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, Locked, ObjectStore, Page, Throttled, Unknown
