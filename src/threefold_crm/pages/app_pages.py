@@ -59,8 +59,6 @@ _SHELL: Final = (
     "icons/mark.svg",
 )
 
-personal_router = APIRouter()
-
 
 @router.get("/sw.js")
 async def service_worker(request: Request) -> Response:
@@ -120,7 +118,7 @@ def _page(request: Request, template: str, **context: object) -> Response:
     return Response(body, media_type="text/html; charset=utf-8", headers={"Cache-Control": _REVALIDATE})
 
 
-@personal_router.get("/me")
+@router.get("/me")
 async def me(request: Request, ctx: CurrentContext) -> Response:
     contact: dict[str, Any] | None = None
     if ctx.actor.contact is not None:
@@ -130,6 +128,6 @@ async def me(request: Request, ctx: CurrentContext) -> Response:
     return render(request, "me.html", {"contact": contact})
 
 
-@personal_router.get("/outbox")
+@router.get("/outbox")
 async def outbox(request: Request, ctx: CurrentContext) -> Response:  # noqa: ARG001 - `ctx` requires a signed-in user
     return render(request, "outbox.html")

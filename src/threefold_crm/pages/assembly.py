@@ -17,7 +17,7 @@ from threefold_crm.pages import admin, app_pages, customer, desk, employee, live
 from threefold_crm.pages.rendering import ENVIRONMENT, render
 
 router = APIRouter(include_in_schema=False)
-for part in (app_pages, live, app_pages, customer, operating_pages, desk, readiness, employee, admin):
+for part in (app_pages, live, customer, operating_pages, desk, readiness, employee, admin):
     router.include_router(part.router)
 
 

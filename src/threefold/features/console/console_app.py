@@ -61,7 +61,6 @@ _PAGES: Final = (
     files_page,
     stores_page,
     action_page,
-    action_page,
 )
 
 _MIN_PAUSE_S: Final = 1.0

@@ -20,7 +20,6 @@ _ALL: Final[list[ConsoleAction]] = [
     *recover_application.ACTIONS,
     *switch_actions.ACTIONS,
     *go_on.ACTIONS,
-    *recover_actions.DRILL_ACTIONS,
     *scrub_actions.ACTIONS,
     *restore_file.ACTIONS,
 ]

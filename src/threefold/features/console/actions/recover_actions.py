@@ -109,12 +109,6 @@ async def _prepare_snapshot(visit: Visit, _: Fields) -> Preview:
     )
 
 
-ACTIONS = [
-    ConsoleAction("recover", "/points", _prepare_copy, clean_up=_remove_unfinished),
-    ConsoleAction("snapshot", "/points", _prepare_snapshot),
-]
-
-
 async def _prepare_drill(visit: Visit, fields: Fields) -> Preview:
     settings = visit.system.settings
     plan = plan_named(settings, fields.get("plan") or DEFAULT_PLAN)
@@ -155,4 +149,8 @@ def _clean_up_drill(job: ConsoleJob) -> None:
         raise Refused(left.detail)
 
 
-DRILL_ACTIONS = [ConsoleAction("drill", "/drills", _prepare_drill, clean_up=_clean_up_drill)]
+ACTIONS = [
+    ConsoleAction("recover", "/points", _prepare_copy, clean_up=_remove_unfinished),
+    ConsoleAction("snapshot", "/points", _prepare_snapshot),
+    ConsoleAction("drill", "/drills", _prepare_drill, clean_up=_clean_up_drill),
+]

@@ -114,12 +114,6 @@ def _page(visit: Visit, prepared: _Prepared, error: ThreefoldError | None = None
     return visit.page("preview.html", status, prepared=prepared, preview=prepared.preview, error=error)
 
 
-ROUTES = [
-    route(f"{SYSTEM}/actions/{{action}}", _preview),
-    route(f"{SYSTEM}/actions/{{action}}", _start, "POST"),
-]
-
-
 async def _list_jobs(visit: Visit) -> Response:
     jobs, before = visit.console.jobs.of_system(visit.system.name), visit.request.query_params.get("before")
     jobs = [job for job in jobs if not before or job.started < before]
@@ -156,7 +150,9 @@ def _job_context(visit: Visit, job: ConsoleJob) -> dict[str, Any]:
     return {"job": job, "end": end, "output": job.output(), "seconds": job.seconds(visit.console.clock.now())}
 
 
-JOB_ROUTES = [
+ROUTES = [
+    route(f"{SYSTEM}/actions/{{action}}", _preview),
+    route(f"{SYSTEM}/actions/{{action}}", _start, "POST"),
     route(f"{SYSTEM}/jobs", _list_jobs),
     route(f"{SYSTEM}/jobs/{{job}}", _show_job),
     route(f"{SYSTEM}/jobs/{{job}}/progress", _progress),
