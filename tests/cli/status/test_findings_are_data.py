@@ -10,7 +10,7 @@ from tests.support.statuses import PRIMARY, status_of
 from threefold.cli.check.run import essential, finding_lines
 from threefold.cli.shared import invocation
 from threefold.cli.shared.output import Output
-from threefold.cli.status import summary, view
+from threefold.cli.status import details, summary
 from threefold.cli.status.all_systems import systems_lines
 from threefold.health.alerts.event_rules import of_outage
 from threefold.health.monitor.faults import of_protection
@@ -103,7 +103,7 @@ def test_a_name_is_printed_as_it_is_and_decides_nothing(name: str, whose: str, p
     account = of_outage(events_of(status.assessment.reasons), Setup())
     outputs = [
         printed(summary.protection_lines(status)),
-        printed(view.protection_lines(status, None)),
+        printed(details.protection_lines(status, None)),
         printed(systems_lines([status])),
         printed(finding_lines(essential(status.assessment.reasons, has_second_site=False))),
         f"{account.happened} {spelled(account.hint, READER)}",

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from rich.console import Console
 
-from threefold.cli.status import check, view
+from threefold.cli.status import details, plugin_line
 from threefold.cli.status.all_systems import systems_lines
 from threefold.health.rules.files_condition import assess_files, with_files
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection
@@ -106,20 +106,20 @@ def test_no_output_claims_more_than_was_measured(change: dict[str, Any], state: 
     (row,) = json.loads(json.dumps(systems_json([status])))["systems"]
     assert (row["protection"], row["protected"]) == (state, rpo_s == 0)
     assert (row["files"][0]["protection"], row["files"][0]["rpo_seconds"]) == (state, rpo_s)
-    text = _text(view.protection_lines(status, None))
+    text = _text(details.protection_lines(status, None))
     assert text.startswith(f"crm: {state}")
     assert said in text
     assert ("each confirmed change" in text) == ("no confirmed change would be lost" in text) == (rpo_s == 0)
-    line, code = check.of_one(status)
+    line, code = plugin_line.of_one(status)
     assert (code == 0) == (state == "protected")
     assert line.endswith("rpo_attachments=U;;;0") == (rpo_s is None)
     assert f"unknown {state}" in _text(systems_lines([status, WITHOUT_FILES]))
 
 
 def test_without_files_the_status_says_that_they_are_not_protected() -> None:
-    assert "Files outside the database" in _text(view.protection_lines(WITHOUT_FILES, None))
+    assert "Files outside the database" in _text(details.protection_lines(WITHOUT_FILES, None))
     redmine = replace(WITHOUT_FILES, applications=(Application(presets()["redmine"], "tickets"),))
-    text = _text(view.protection_lines(redmine, None))
+    text = _text(details.protection_lines(redmine, None))
     assert text.startswith("crm: only the database is protected")
     assert "Redmine in database tickets keeps attachments and keys in files outside the database" in text
     assert "no confirmed change would be lost" not in text
@@ -129,7 +129,7 @@ def test_without_files_the_status_says_that_they_are_not_protected() -> None:
 def test_sets_of_keys_alone_do_not_protect_the_attachments(sets: list[str]) -> None:
     redmine = [Application(presets()["redmine"], "tickets")]
     assert may_lack_files(sets)
-    text = _text(view.protection_lines(replace(_status(), applications=lacking_files(redmine, sets)), None))
+    text = _text(details.protection_lines(replace(_status(), applications=lacking_files(redmine, sets)), None))
     assert "Redmine in database tickets keeps attachments in files outside the database" in text
     assert not any(claim in text for claim in ("with its files", "no confirmed change would be lost"))
     assert lacking_files(redmine, [*sets, "uploads"]) == ()

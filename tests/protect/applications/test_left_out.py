@@ -10,7 +10,7 @@ import pytest
 from tests.features.console.test_overview import _overview
 from tests.health.rules.test_files_condition import WITHOUT_FILES, _text
 from tests.support.monitoring.simulation import Node, World, world
-from threefold.cli.status import check, view
+from threefold.cli.status import details, plugin_line
 from threefold.health.checks.coverage import OF_SETS, check_sets
 from threefold.health.facts.fact_cache import FactCache
 from threefold.health.rules.judgement import Core, Surroundings, judge
@@ -41,25 +41,25 @@ def _status(coverage: Coverage) -> ProtectionStatus:
 
 def test_a_forgotten_set_degrades_the_state() -> None:
     status = _status(Coverage())
-    for text in (_text(view.protection_lines(status, None)), _overview(status)):
+    for text in (_text(details.protection_lines(status, None)), _overview(status)):
         assert "set:uploads" in text
         assert "no confirmed change would be lost" not in text
-    assert "database: 0; files that no set protects would be lost" in _text(view.protection_lines(status, None))
-    assert check.of_one(status)[1] == 1
+    assert "database: 0; files that no set protects would be lost" in _text(details.protection_lines(status, None))
+    assert plugin_line.of_one(status)[1] == 1
     facts = systems_json([status])
     assert (facts["protection"], facts["protected"]) == ("degraded", False)
 
 
 def test_a_note_is_shown_and_changes_no_state() -> None:
     status = replace(WITHOUT_FILES, files_notes=("not checked whether",))
-    assert "not checked whether" in _text(view.protection_lines(status, None))
-    assert check.of_one(status)[1] == 0
+    assert "not checked whether" in _text(details.protection_lines(status, None))
+    assert plugin_line.of_one(status)[1] == 0
 
 
 def test_an_accepted_set_stays_visible() -> None:
     status = _status(Coverage(accept=["set:up*"]))
-    assert check.of_one(status)[1] == 0
-    for text in (_text(view.protection_lines(status, None)), _overview(status)):
+    assert plugin_line.of_one(status)[1] == 0
+    for text in (_text(details.protection_lines(status, None)), _overview(status)):
         assert "except the accepted gaps" in text
         assert "uploads, accepted: the stores have" in text
 

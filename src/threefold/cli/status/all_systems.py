@@ -9,8 +9,8 @@ from rich.markup import escape
 
 from threefold.cli.shared.output import Finished, remedy_for_user
 from threefold.cli.shared.terminal_format import table
+from threefold.cli.status.details import coloured, indented
 from threefold.cli.status.summary import plain_way_out
-from threefold.cli.status.view import coloured, indented
 from threefold.health.rules.protection import GRAVEST
 from threefold.health.status.status_words import systems_summary
 from threefold.health.status.system_status import ProtectionStatus

@@ -19,7 +19,7 @@ from rich.markup import escape
 from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.lost_settings import naming_other_systems
-from threefold.cli.status import check, summary, view
+from threefold.cli.status import details, plugin_line, summary
 from threefold.cli.status.all_systems import systems_lines
 from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
@@ -71,7 +71,7 @@ async def _status(given: StatusOptions) -> None:
             stopped = not any(store.answers for store in found.stores) and up_is_stopped(settings)
             folder = settings.folder if stopped else None
             if output.verbose:
-                output.report({}, *view.protection_lines(found, folder))
+                output.report({}, *details.protection_lines(found, folder))
             else:
                 has_database = stopped and ownership_of(settings).owns_primary
                 found = with_release_as_cause(found, settings, stores_stopped=stopped)
@@ -79,7 +79,7 @@ async def _status(given: StatusOptions) -> None:
 
     async with naming_other_systems(settings), open_unchecked(settings, given.opener, ask_opener) as parts:
         whole = await read_status(parts, FEATURES, used_s=time.process_time(), note=note, early=show)
-    rest = view.other_lines(whole) if output.verbose else summary.other_lines(whole, notes)
+    rest = details.other_lines(whole) if output.verbose else summary.other_lines(whole, notes)
     survival = whole.protection.survival
     if output.verbose or whole.protection.assessment.holds:  # an outage is more urgent
         rest = [*rest, *summary.attack_lines(survival if output.verbose else worth_saying(settings, survival))]
@@ -94,13 +94,13 @@ def _check(given: StatusOptions) -> int:
     with redirect_stderr(io.StringIO()):
         try:
             if given.all_systems:
-                text, code = check.of_all(_all_systems(given))
+                text, code = plugin_line.of_all(_all_systems(given))
             else:
-                text, code = check.of_one(execute(_protection(given), given.output, role=CallerRole.MONITOR))
+                text, code = plugin_line.of_one(execute(_protection(given), given.output, role=CallerRole.MONITOR))
         except ThreefoldError as error:
-            text, code = check.failed(error.message)
+            text, code = plugin_line.failed(error.message)
         except Exception as error:  # noqa: BLE001 - a monitoring system cannot show a traceback
-            text, code = check.failed(f"{type(error).__name__}: {error}")
+            text, code = plugin_line.failed(f"{type(error).__name__}: {error}")
     if given.as_json:
         given.output.result({"check": text, "exit_code": code})
     else:

@@ -1,7 +1,7 @@
 """The default output of `threefold status`, which `threefold up` prints too.
 
 It says whether the system is protected, what a recovery would lose, how long that would take, and what to do. Each
-cause is named once. view.py has the details for ``--verbose``.
+cause is named once. details.py has the details for ``--verbose``.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.shared.output import Finished
-from threefold.cli.status import view
-from threefold.cli.status.view import COLOURS, gap_lines, hint_lines
+from threefold.cli.status import details
+from threefold.cli.status.details import COLOURS, gap_lines, hint_lines
 from threefold.health.rules.causes import Event, events_of, what_happened, with_one_restart
 from threefold.health.rules.protection import Assessment, says_more
 from threefold.health.status import status_words
@@ -54,7 +54,7 @@ def protection_lines(
     if stopped_folder is not None and any(each.origin is Origin.STORES for each in events):
         explained = {Origin.SERVICE, Origin.DATABASE} if has_database else {Origin.SERVICE}
         events = tuple(each for each in events if each.origin not in explained)
-    lines = [] if events else [view.headline(status)]
+    lines = [] if events else [details.headline(status)]
     for event in map(with_one_restart, events):
         cause = _cause(event, assessment)
         remedy = _remedy(event)
@@ -68,7 +68,7 @@ def protection_lines(
             lines += [_further_cause(finding.plain.text), *hint_lines(finding.remedy)]
     lines += _way_out(assessment)
     if not status.standing.reasons:  # otherwise the facts in the stores are those of another server
-        lines += [*view.acceptance_lines(status), *view.fork_lines(status)]
+        lines += [*details.acceptance_lines(status), *details.fork_lines(status)]
     return list(dict.fromkeys(lines))
 
 
@@ -93,10 +93,10 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
         service_fails=bool(origins & {Origin.SERVICE, Origin.DATABASE}),
     )
     if not scope.stores_fail:  # otherwise these are unknown for the same cause
-        lines += view.markup(_snapshot_lines(whole, with_routine=with_routine))
-        lines += view.recovery_lines(whole, scope)
-        lines += view.host_lines([each for each in status.hosts if each.role is HostRole.UNKNOWN])
-    return [*lines, *view.closing_lines(whole, scope)]
+        lines += details.markup(_snapshot_lines(whole, with_routine=with_routine))
+        lines += details.recovery_lines(whole, scope)
+        lines += details.host_lines([each for each in status.hosts if each.role is HostRole.UNKNOWN])
+    return [*lines, *details.closing_lines(whole, scope)]
 
 
 def site_notes(at_site: Finding | None) -> list[str]:
@@ -128,7 +128,7 @@ def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
     state = f"[{COLOURS[first.tone]}]{first.state}[/]"
     if since:
         state += f" since {since}"
-    line = f"{view.title(status)}: {state}: {escape(status_words.assurance(status) + cause)}"
+    line = f"{details.title(status)}: {state}: {escape(status_words.assurance(status) + cause)}"
 
     alarm = first.alarm
     if not alarm and status.assessment.goes_on:
@@ -186,7 +186,7 @@ def _way_out(assessment: Assessment) -> list[str]:
     steps = steps_of(plain_way_out(assessment))
     if assessment.goes_on_after_s is not None and assessment.goes_on_after_s <= _TIME_TO_TYPE_S:
         steps = [steps[0], steps[-1]]
-    return [view.way_out_line(each) for each in steps]
+    return [details.way_out_line(each) for each in steps]
 
 
 def _is_said(note: str, status: ProtectionStatus) -> bool:
@@ -204,7 +204,7 @@ def _time_lines(outlook: RecoveryOutlook | None) -> list[str]:
     basis = "judging by a drill" if is_measured else "at speeds that no drill has measured here"
     lines = [f"It would take {about(outlook.seconds.total)}, {basis}.", *map(escape, unsized_sets(outlook))]
     if outlook.log_too_long:
-        lines += view.markup([StatusLine(Tone.WARNING, lead=long_log(outlook), hint="threefold snapshot")])
+        lines += details.markup([StatusLine(Tone.WARNING, lead=long_log(outlook), hint="threefold snapshot")])
     return lines
 
 

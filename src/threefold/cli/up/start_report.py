@@ -16,7 +16,7 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.shared.output import Finished, Output, remedy_for_user
-from threefold.cli.status import summary, view
+from threefold.cli.status import details, summary
 from threefold.cli.up.console import ConsoleAccess
 from threefold.features.registered import FEATURES
 from threefold.health.checks.survival import NO_LOCK
@@ -131,7 +131,7 @@ def _process_ids(stack: Stack) -> dict[str, int]:
 def _state_lines(status: SystemStatus, output: Output) -> list[RenderableType]:
     """Return what `threefold status` would print. The list of things to do names a missing drill."""
     if output.verbose:
-        return [*view.protection_lines(status.protection, None), *view.other_lines(status), ""]
+        return [*details.protection_lines(status.protection, None), *details.other_lines(status), ""]
     return [*summary.protection_lines(status.protection), *summary.other_lines(status, with_routine=False)]
 
 
