@@ -11,7 +11,7 @@ from tests.support.applications.odoo_tables import add_module, create_database
 from tests.support.postgres.cluster import PASSWORD, cluster
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
-from threefold.health.requirements.files import check_queries
+from threefold.health.requirements.file_set_check import check_queries
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.files.rows.row_findings import RowSource
 from threefold.protect.files.wiring.files_rows import references_by_database

@@ -14,7 +14,7 @@ from threefold.features.desk_feed import desk_health
 from threefold.features.drill import drill_health
 from threefold.health.checks import (
     access_rules,
-    clock,
+    clock_check,
     conditional_create,
     disks,
     forecast,
@@ -22,8 +22,8 @@ from threefold.health.checks import (
     processes,
     receivers,
     replica_order,
-    requirements,
     store_files,
+    store_requirements,
     store_room,
     unlogged,
 )
@@ -41,7 +41,7 @@ FINDING_KINDS = {kind: described for check in default_checks() for kind, describ
 # The code that makes each kind. Its source is read, so that a severity counts even if no test reaches its branch.
 MAKERS = {
     access_rules: ["rules-unread"],
-    clock: ["clock"],
+    clock_check: ["clock"],
     survival.reductions: ["keeping-reduced"],
     conditional_create: ["store-create-once"],
     desk_health._age_of_feed: ["desk-feed"],
@@ -59,7 +59,7 @@ MAKERS = {
     processes: ["store-key", "settings-outdated", "settings-unusable"],
     receivers: ["alerts", "alerts-unreachable"],
     replica_order: ["sort-order"],
-    requirements._lock_severity: ["lock"],
+    store_requirements._lock_severity: ["lock"],
     calls_health.check_calls: ["calls"],
     rules._safety_of_pages: ["fsync", "full-page-writes"],
     rules._contents: ["invalid-indexes"],

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres.cluster import cluster
-from threefold.health.requirements import files, files_survey
-from threefold.health.requirements.files import LocalSet, check_path, check_query, check_watches
+from threefold.health.requirements import file_set_check, files_survey
+from threefold.health.requirements.file_set_check import LocalSet, check_path, check_query, check_watches
 from threefold.health.requirements.files_survey import FolderSurvey
 from threefold.health.requirements.queries import query_primary
 from threefold.kernel.clock import SystemClock
@@ -51,7 +51,7 @@ async def test_what_would_be_left_out_is_named_and_escaped(media: LocalSet, monk
     (media.root / os.fsdecode(b"odd\xff\n")).write_text("x")
     (media.root / "elsewhere").symlink_to(media.root.parent)
     monkeypatch.setattr(os, "access", lambda path, _: b"odd" not in path)  # root can read every file
-    monkeypatch.setattr(files, "remote_file_system", lambda _: "nfs4")
+    monkeypatch.setattr(file_set_check, "remote_file_system", lambda _: "nfs4")
     unreadable, link, remote = await _found(media)
     assert r"cannot read 1 path (odd\xff\n)" in unreadable
     assert "1 link (elsewhere)" in link
@@ -84,7 +84,7 @@ async def test_a_server_folder_in_a_set_fails_unless_it_is_excluded(media: Local
 
 
 def test_too_few_watches_give_the_command(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(files, "watch_limit", lambda: WatchLimit(8192))
+    monkeypatch.setattr(file_set_check, "watch_limit", lambda: WatchLimit(8192))
     assert [each.remedy for each in check_watches([(FolderSurvey(folders=100), None)])] == [""]
     assert "max_user_watches=16384" in next(check_watches([(FolderSurvey(folders=8000), None)])).remedy
     unfinished, agent = FolderSurvey(folders=100, complete=False), SetStatus("media", "/media", waits=True, watches=200)

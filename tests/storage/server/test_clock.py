@@ -5,7 +5,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.sites.settings_text import load_good
-from threefold.health.checks.clock import ClockCheck
+from threefold.health.checks.clock_check import ClockCheck
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold.upkeep.prune.store_clocks import policy_for_prune

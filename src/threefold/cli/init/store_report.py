@@ -12,7 +12,7 @@ from threefold.features.cost.price_table import prices_of
 from threefold.features.cost.prices import OWN
 from threefold.features.cost.stores_outlook import StoresOutlook
 from threefold.health.checks.site_stores import site_finding
-from threefold.health.checks.survival import worth_saying
+from threefold.health.checks.survival_notice import worth_saying
 from threefold.health.requirements.activity import DAY_S, Activity
 from threefold.host.init.for_database.store_trial import StoreTrial, Trial
 from threefold.kernel import local_files

@@ -25,7 +25,7 @@ from threefold.cli.status.options import StatusOptions
 from threefold.cli.status.released import with_release_as_cause
 from threefold.features.registered import FEATURES
 from threefold.health.checks.site_stores import site_finding
-from threefold.health.checks.survival import worth_saying
+from threefold.health.checks.survival_notice import worth_saying
 from threefold.health.status.collector import read_protection, read_status, read_systems
 from threefold.health.status.json_form import loss_json, status_json, systems_json
 from threefold.health.status.system_status import ProtectionStatus

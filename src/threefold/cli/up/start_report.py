@@ -19,7 +19,7 @@ from threefold.cli.shared.output import Finished, Output, remedy_for_user
 from threefold.cli.status import details, summary
 from threefold.cli.up.console import ConsoleAccess
 from threefold.features.registered import FEATURES
-from threefold.health.checks.survival import NO_LOCK
+from threefold.health.checks.survival_notice import NO_LOCK
 from threefold.health.status.json_form import status_json
 from threefold.health.status.setup_list import has_connected_site
 from threefold.health.status.status_lines import SetupItem

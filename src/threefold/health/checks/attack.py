@@ -8,7 +8,7 @@ from contextlib import suppress
 from typing import Final
 
 from threefold.health.checks.context import Context
-from threefold.health.checks.survival import NO_LOCK, is_said_elsewhere
+from threefold.health.checks.survival_notice import NO_LOCK, is_said_elsewhere
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity

@@ -15,7 +15,7 @@ from importlib import import_module
 
 from threefold.health.alerts.notifier import UNDELIVERED, UNREACHABLE
 from threefold.health.checks import (
-    clock,
+    clock_check,
     conditional_create,
     coverage,
     disks,
@@ -291,9 +291,9 @@ def _of_machine(context: Context) -> list[Check]:
         check(
             name="clock",
             question="the clock is right",
-            run=clock.ClockCheck(context.settings, context.parts.clock).check,
+            run=clock_check.ClockCheck(context.settings, context.parts.clock).check,
             kinds={
-                clock.KIND: FindingKind(
+                clock_check.KIND: FindingKind(
                     "The clock differs from the stores' by over 5 minutes. Or it has jumped that far within the last "
                     "day, and no store on another machine confirms the new time. `clock/STORE` names a store whose own "
                     "clock is wrong.",

@@ -9,7 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from threefold.health.requirements.files import LocalSet, check_path, check_queries, check_watches
+from threefold.health.requirements.file_set_check import LocalSet, check_path, check_queries, check_watches
 from threefold.health.requirements.files_survey import FolderSurvey
 from threefold.health.rules.files_condition import fault_id
 from threefold.kernel import local_files

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-OF_A_STORE: Final = ("store ", "lock on ")  # how the subjects of requirements.py begin
+OF_A_STORE: Final = ("store ", "lock on ")  # how the subjects of store_requirements.py begin
 OF_A_SWITCH: Final = ("recovery site", "recovery address")  # subjects that matter only with [recovery]
 
 

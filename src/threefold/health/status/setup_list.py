@@ -23,7 +23,7 @@ import psutil
 
 from threefold.health.alerts.alerts_wiring import heartbeat_url, receivers_of
 from threefold.health.checks.site_stores import site_finding, stores_at_site
-from threefold.health.checks.survival import worth_saying
+from threefold.health.checks.survival_notice import worth_saying
 from threefold.health.health_feature import HealthFeatures
 from threefold.health.status.status_lines import SetupItem
 from threefold.health.status.system_status import ProtectionStatus
