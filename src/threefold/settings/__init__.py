@@ -2,5 +2,5 @@
 
 `sections` reads threefold.toml. opened_stores.py and master_keys.py open the stores and the keys that it names.
 home.py is the folder of `threefold init`, and deployment.py decides how the system is run there. stored_settings.py is
-the copy in the stores.
+the copy in the stores. What a kind of store takes and can do is in kernel/store_kinds.py.
 """

@@ -8,10 +8,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from datetime import datetime
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -25,7 +22,7 @@ from threefold.settings.sections.store_section import Store
 from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, identity_of
-from threefold.storage.stores.store import Unknown
+from threefold.storage.stores.store import RefusingStore, Unknown
 
 UNKNOWN_BUCKET: Final = "s3://address-unknown"  # the url of a store that the log of an earlier release does not name
 
@@ -130,52 +127,6 @@ def credential_remedies(settings: Settings) -> list[str]:
     ]
 
 
-@dataclass(frozen=True, slots=True)
-class StoreWithoutCredentials:
-    """An ObjectStore that sends nothing."""
-
-    name: str
-    hint: str
-
-    @property
-    def _answer(self) -> Unknown:
-        return Unknown(f"{self.name} {NO_CREDENTIALS}", self.hint)
-
-    async def create(self, key: str, body: bytes) -> Unknown:
-        del key, body
-        return self._answer
-
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Unknown:
-        del key, body, until
-        return self._answer
-
-    async def lock(self, key: str, until: datetime) -> Unknown:
-        del key, until
-        return self._answer
-
-    async def locked_until(self, key: str) -> Unknown:
-        del key
-        return self._answer
-
-    async def write(self, key: str, body: bytes) -> Unknown:
-        del key, body
-        return self._answer
-
-    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> Unknown:
-        del key, start, length
-        return self._answer
-
-    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Unknown:
-        del prefix, after, limit
-        return self._answer
-
-    async def delete(self, keys: Sequence[str]) -> Unknown:
-        del keys
-        return self._answer
-
-    async def erase(self, key: str) -> Unknown:
-        del key
-        return self._answer
-
-    async def close(self) -> None:
-        return
+def store_without_credentials(name: str, hint: str) -> RefusingStore:
+    """Return a store that sends nothing, and answers with the hint."""
+    return RefusingStore(name, Unknown(f"{name} {NO_CREDENTIALS}", hint))

@@ -14,13 +14,13 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.settings.no_credentials import (
-    StoreWithoutCredentials,
     credential_hint,
     how_to_give,
     key_variables,
     keys_to_enter,
     lacks_credentials,
     missing_identity,
+    store_without_credentials,
 )
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
@@ -79,9 +79,9 @@ def open_configured(settings: Settings, config: StoreConfig) -> ObjectStore:
     """Open a store of `store_configs` without connecting. Raises BadInput."""
     store = next(each for each in settings.store if each.name == config.name)
     if lacks_credentials(settings, store):
-        return StoreWithoutCredentials(store.name, credential_hint(settings, store))
+        return store_without_credentials(store.name, credential_hint(settings, store))
     if hint := missing_identity(config):
-        return StoreWithoutCredentials(store.name, hint)
+        return store_without_credentials(store.name, hint)
     return open_store(config)
 
 

@@ -1,4 +1,4 @@
-"""The questions of `threefold init --database`."""
+"""How the steps of `threefold init` ask the user, with or without a terminal."""
 
 from __future__ import annotations
 

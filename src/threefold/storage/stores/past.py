@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, Protocol
@@ -21,7 +21,7 @@ from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
 from threefold.storage.stores.keeping import ATTACK_PAGE
 from threefold.storage.stores.object_version import DELETION_MARGIN, ObjectVersion, version_as_of
-from threefold.storage.stores.store import ABSENT, Gone, ListedObject, Page, Unknown
+from threefold.storage.stores.store import ABSENT, Gone, ListedObject, Page, RefusingStore, Unknown
 
 if TYPE_CHECKING:
     from threefold.storage.stores.sftp.kept import KeptVersions
@@ -125,23 +125,20 @@ def _is_not_kept(key: str) -> bool:
     return key.partition("/")[0] in _NOT_KEPT
 
 
-class PastStore:
+class PastStore(RefusingStore):
     """An ObjectStore that shows a store as of ``moment``, and refuses every change."""
 
     is_past = True
 
     def __init__(self, config: StoreConfig, moment: datetime, clock: Clock) -> None:
         """Set up the store without connecting."""
+        refusal = Unknown(f"{config.name} is only read, as it was at {shown(moment)}", f"see {ATTACK_PAGE}")
+        super().__init__(config.name, refusal)
         self._config = config
         self._moment = moment
         self._clock = clock
         self._view: _View | None = None
         self._opening: asyncio.Task[_View | Unknown] | None = None
-        self._refusal = Unknown(f"{config.name} is only read, as it was at {shown(moment)}", f"see {ATTACK_PAGE}")
-
-    @property
-    def name(self) -> str:
-        return self._config.name
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
         """Read the object as it was, or up to ``length`` bytes from ``start``."""
@@ -201,27 +198,6 @@ class PastStore:
         from threefold.storage.stores.sftp.kept import KeptVersions  # noqa: PLC0415 (asyncssh is slow to import)
 
         return _ServerView(KeptVersions(self._config, self._clock), self._moment)
-
-    async def create(self, key: str, body: bytes) -> Unknown:  # noqa: ARG002
-        return self._refusal
-
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Unknown:  # noqa: ARG002
-        return self._refusal
-
-    async def lock(self, key: str, until: datetime) -> Unknown:  # noqa: ARG002
-        return self._refusal
-
-    async def locked_until(self, key: str) -> Unknown:  # noqa: ARG002
-        return self._refusal
-
-    async def write(self, key: str, body: bytes) -> Unknown:  # noqa: ARG002
-        return self._refusal
-
-    async def delete(self, keys: Sequence[str]) -> Unknown:  # noqa: ARG002
-        return self._refusal
-
-    async def erase(self, key: str) -> Unknown:  # noqa: ARG002
-        return self._refusal
 
     async def close(self) -> None:
         """Release the connections."""

@@ -317,3 +317,41 @@ async def list_keys(store: ObjectStore, prefix: str) -> set[str] | None:
             return None
         found.update(listed.key for listed in page.objects)
     return found
+
+
+class RefusingStore:
+    """An ObjectStore that sends nothing, and answers every request with ``refusal``."""
+
+    def __init__(self, name: str, refusal: Unknown) -> None:
+        self.name = name
+        self._refusal = refusal
+
+    async def create(self, key: str, body: bytes) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def lock(self, key: str, until: datetime) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def locked_until(self, key: str) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def write(self, key: str, body: bytes) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def delete(self, keys: Sequence[str]) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def erase(self, key: str) -> Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:  # noqa: ARG002
+        return self._refusal
+
+    async def close(self) -> None:
+        return
