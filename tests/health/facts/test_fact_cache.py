@@ -26,7 +26,7 @@ class System:
         for name, link in self.links.items():
             link.cut = name in names
 
-    def wait(self, seconds: float) -> None:
+    def pass_time(self, seconds: float) -> None:
         self.clock._time += seconds
 
 
@@ -34,9 +34,9 @@ async def test_a_status_reads_again_after_the_time_or_in_another_situation() -> 
     system = System()
     system.facts.expect("epoch 1")
     assert await system.asks(system.facts.get(DAMAGE, system.access))
-    system.wait(70)
+    system.pass_time(70)
     assert not await system.asks(system.facts.get(DAMAGE, system.access))
-    system.wait(31)
+    system.pass_time(31)
     assert await system.asks(system.facts.get(DAMAGE, system.access))
     system.facts.expect("epoch 2")
     assert await system.asks(system.facts.get(DAMAGE, system.access))
@@ -57,7 +57,7 @@ async def test_the_monitor_keeps_an_answer_for_two_intervals_without_the_stores(
     await system.facts.refresh(SCRUB_TIME, pace, system.access)
     system.cut("S2", "S3")
     for expected in (NEVER, NEVER, None):
-        system.wait(300)
+        system.pass_time(300)
         await system.facts.refresh(SCRUB_TIME, pace, system.access)
         assert system.facts.value(SCRUB_TIME) == expected
 
@@ -67,7 +67,7 @@ async def test_the_monitor_waits_for_the_interval_unless_a_change_is_expected() 
     for is_first in (True, False):
         assert await system.asks(system.facts.refresh(SCRUB_TIME, pace, system.access)) == is_first
         assert await system.asks(system.facts.refresh(SNAPSHOTS, pace, system.access)), "there is no snapshot yet"
-        system.wait(60)
+        system.pass_time(60)
 
 
 async def test_an_idle_leader_reads_rarely_what_would_wake_it() -> None:
@@ -76,5 +76,5 @@ async def test_an_idle_leader_reads_rarely_what_would_wake_it() -> None:
     for _ in range(7):
         asked.append(await system.asks(system.facts.refresh(SCRUB_TIME, pace, system.access)))
         assert system.facts.value(SCRUB_TIME) == NEVER
-        system.wait(300)
+        system.pass_time(300)
     assert asked == [True, *[False] * 5, True]
