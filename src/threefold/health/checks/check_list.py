@@ -65,7 +65,7 @@ def _of_setup(context: Context, features: HealthFeatures) -> list[Check]:
         requirement(
             name="primary",
             question="the primary's settings are safe",
-            run=_imported_late("primary", "check_primary", context, features),
+            run=_imported_late("primary_check", "check_primary", context, features),
             kinds={
                 "fsync": FindingKind("`fsync` is off, so a crash of the primary's machine damages its files."),
                 "full-page-writes": FindingKind(
@@ -78,7 +78,7 @@ def _of_setup(context: Context, features: HealthFeatures) -> list[Check]:
         requirement(
             name="stores",
             question="the stores pass all tests",
-            run=_imported_late("requirements", "check_stores", context),
+            run=_imported_late("store_requirements", "check_stores", context),
         ),
         requirement(
             name="erased",
@@ -102,14 +102,14 @@ def _of_setup(context: Context, features: HealthFeatures) -> list[Check]:
         requirement(
             name="locks",
             question="locked objects cannot be deleted",
-            run=_imported_late("requirements", "check_locks", context),
+            run=_imported_late("store_requirements", "check_locks", context),
             kinds={"lock": FindingKind("An object under a retention lock can be deleted.", "STORE")},
             every_s=DAY_S,
         ),
         requirement(
             name="keys",
             question="the key survives a disaster",
-            run=_imported_late("requirements", "check_keys", context),
+            run=_imported_late("store_requirements", "check_keys", context),
         ),
         Check(
             name="sheet",
