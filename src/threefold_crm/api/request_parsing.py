@@ -177,12 +177,12 @@ class UploadedFile:
     data: bytes
 
 
-async def read_upload(request: Request, max_bytes: int, *, also: tuple[str, ...] = ()) -> UploadedFile:
-    """Read an uploaded file. ``also``: accepted media types of the body, besides application/octet-stream."""
+async def read_upload(request: Request, max_bytes: int) -> UploadedFile:
+    """Read an uploaded file: the body as application/octet-stream, or the file of a form."""
     media_type = media_type_of(request)
     if media_type == FORM:
         return await _read_form(request, await body(request, max_bytes + _FORM_OVERHEAD), max_bytes)
-    if media_type not in ("application/octet-stream", *also):
+    if media_type != "application/octet-stream":
         raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")
     return UploadedFile("", media_type, await body(request, max_bytes))
 
@@ -191,7 +191,10 @@ async def read_upload(request: Request, max_bytes: int, *, also: tuple[str, ...]
 async def spooled_upload(
     request: Request, max_bytes: int, *, also: tuple[str, ...] = ()
 ) -> AsyncIterator[tuple[str, IO[bytes]]]:
-    """Read a large upload as `read_upload` does, and yield its declared name and a temporary file without a path."""
+    """Read a large upload as `read_upload` does, and yield its declared name and a temporary file without a path.
+
+    ``also``: accepted media types of the body, besides application/octet-stream.
+    """
     media_type = media_type_of(request)
     if media_type not in (FORM, "application/octet-stream", *also):
         raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")

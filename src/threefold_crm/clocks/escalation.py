@@ -22,7 +22,7 @@ _BATCH_SIZE: Final = 100
 EVERY_S: Final = 30.0
 
 
-async def escalate_due(tx: Tx, limit: int = _BATCH_SIZE) -> list[Row]:
+async def escalate_due(tx: Tx) -> list[Row]:
     """Escalate overdue cases and return their new rows.
 
     Several processes may do this at the same time, because rows that another one has locked are skipped. The deadlines
@@ -37,7 +37,7 @@ async def escalate_due(tx: Tx, limit: int = _BATCH_SIZE) -> list[Row]:
             " ORDER BY crm.next_due(first_responded_at, first_response_due_at, resolution_due_at)"
             " LIMIT %s FOR UPDATE SKIP LOCKED"
         ).format(repository.table(name), sql.SQL(", ").join(map(sql.Literal, case_states.running(name))))
-        for case in await (await tx.connection.execute(statement, [limit])).fetchall():
+        for case in await (await tx.connection.execute(statement, [_BATCH_SIZE])).fetchall():
             policy = await policy_of(tx.connection, name, case["priority"])
             changes = {
                 "escalated_at": tx.now,

@@ -185,7 +185,7 @@ async def _check_unused(tx: Tx, email: str) -> None:
 
 
 async def first_administrator(
-    database: Database, *, name: str, email: str, lifetime: timedelta = LIFETIME, again: bool = False
+    database: Database, *, name: str, email: str, again: bool = False
 ) -> str:
     """Invite the first administrator, and return the token. Access to the database is the only permission needed.
 
@@ -210,4 +210,4 @@ async def first_administrator(
         if known is None:
             await _check_unused(tx, email)
             known = (await _new_person(tx, {"full_name": name, "email": email, "role": "administrator"}))["id"]
-        return (await invite(tx, known, lifetime)).token
+        return (await invite(tx, known)).token

@@ -113,10 +113,10 @@ def is_allowed(state: SystemState, event: SystemEvent) -> bool:
     return (state, event) in TABLE
 
 
-def events_of(switch: Switch, *, known_steps: int = 0) -> list[SystemEvent]:
-    """Translate the steps of a switch into events of the transition table, skipping the first ``known_steps``."""
+def events_of(switch: Switch) -> list[SystemEvent]:
+    """Translate the steps of a switch into events of the transition table."""
     events = []
-    for step in switch.steps[known_steps:]:
+    for step in switch.steps:
         event = _EVENT_OF_STEP[step.kind]
         events.append(SystemEvent.ORDERED_BACK if event is SystemEvent.ORDERED and switch.planned else event)
     return events

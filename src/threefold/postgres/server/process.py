@@ -88,8 +88,6 @@ class Server:
         superuser: str = "postgres",
         password: str | None = None,
         wal_segment_size: int = SEGMENT_BYTES_DEFAULT,
-        auth_local: Literal["trust", "peer", "scram-sha-256"] = "trust",
-        auth_host: Literal["trust", "scram-sha-256"] = "scram-sha-256",
         sync: bool = True,
     ) -> None:
         """Create an empty cluster: UTF-8, sorted by code point (the same on every machine), with data checksums.
@@ -102,7 +100,7 @@ class Server:
         self.prepare_folders()
         command: list[str | Path] = [self.binaries.program("initdb"), "-D", self.data_dir, "-U", superuser]
         command += ["--encoding=UTF8", *self._locale(), "--data-checksums", f"--wal-segsize={wal_segment_size >> 20}"]
-        command += [f"--auth-local={auth_local}", f"--auth-host={auth_host}", *([] if sync else ["--no-sync"])]
+        command += ["--auth-local=trust", "--auth-host=scram-sha-256", *([] if sync else ["--no-sync"])]
         reading, writing = os.pipe()
         try:
             os.write(writing, f"{password}\n".encode() if password else b"")

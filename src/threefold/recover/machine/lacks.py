@@ -12,13 +12,12 @@ from enum import Enum, auto
 from typing import Final
 
 from threefold.kernel.output.sql_text import identifier
-from threefold.kernel.output.words import plural
+from threefold.kernel.output.words import plural, together
 from threefold.postgres.build import BUILD_OPTIONS
 from threefold.recover.machine import needs
 from threefold.recover.machine.needs import (
     PackageManager,
     extensions_in_use,
-    listed,
     locales_in_use,
     preloaded_libraries,
 )
@@ -103,8 +102,8 @@ def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
 def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     """Yield one lack for the optional parts that the old server's PostgreSQL had, and this one was built without."""
     if missing := [name for name in record.build or () if name in offer.missing_options]:
-        at_risk = listed([BUILD_OPTIONS[name] for name in missing])
-        what = f"a PostgreSQL built with {listed(missing)}, as the primary's was: {at_risk} can fail"
+        at_risk = together([BUILD_OPTIONS[name] for name in missing])
+        what = f"a PostgreSQL built with {together(missing)}, as the primary's was: {at_risk} can fail"
         yield Lack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.MAY_FAIL, "build")
 
 

@@ -15,6 +15,7 @@ from pathlib import PurePosixPath
 from typing import Final
 
 from threefold.kernel.output.sql_text import setting_list
+from threefold.kernel.output.words import together
 from threefold.storage.vault.server_record import DatabaseNeeds, ServerRecord
 
 # The extensions and libraries that come with PostgreSQL's own package on Debian.
@@ -157,7 +158,7 @@ def machine_needs(record: ServerRecord, major: int) -> list[MachineNeed]:
         *["ICU"] * any(each.provider == "i" for each in record.collations),
         *["lz4"] * any(each.lz4 for each in record.databases),
     ]
-    programs = f"PostgreSQL {release}" + (f", with {listed(built_with)}" if built_with else "")
+    programs = f"PostgreSQL {release}" + (f", with {together(built_with)}" if built_with else "")
     return [
         MachineNeed(programs, for_programs(major, apt)),
         *(
@@ -185,12 +186,6 @@ def module_needs(record: ServerRecord, major: int) -> list[MachineNeed]:
         ),
         *(MachineNeed(f"the library {name}, which no store has") for name in own_files),
     ]
-
-
-def listed(names: Sequence[str]) -> str:
-    """Join one or more names for a sentence, as in "ICU, lz4 and TLS"."""
-    *others, last = names
-    return f"{', '.join(others)} and {last}" if others else last
 
 
 def locales_in_use(record: ServerRecord) -> dict[str, str]:

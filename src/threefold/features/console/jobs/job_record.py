@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 from threefold.kernel.disk import secret_file
-from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.parsing.json_records import from_json
 
 ID: Final = re.compile(r"[0-9a-f]{12}")
@@ -133,10 +132,6 @@ def command_line(arguments: list[str], *options: str) -> list[str]:
 def command_text(arguments: list[str], config: str) -> str:
     """The command that does the same in a terminal."""
     return shlex.join(["threefold", *command_line(arguments, "--config", config)])
-
-
-def error_of(line: Json) -> ThreefoldError:
-    return ThreefoldError(str(line.get("error", "")), hint=str(line.get("hint", "")))
 
 
 def _add(output: JobOutput, line: Json) -> None:
