@@ -34,6 +34,5 @@ The other packages and files serve the time before a recovery, or stand in for o
 - `estimate` says how long a recovery takes.
 - `sheet` writes the printed instructions for a recovery on a machine that has nothing.
 - `eject` exports a store as plain base backups and WAL files, which need no Threefold.
-- `verify_stored.py` checks the stored data without restoring it, and `features/drill/copy_integrity.py` checks a
-  recovered database.
+- `verify_stored.py` checks the stored data without restoring it.
 """

@@ -12,7 +12,7 @@ document.
 
 A request arrives in dispatch.py, which finds its operation and checks the permission. request_parsing.py validates the
 ids, the query and the JSON body, and reads uploaded files. Then the handler runs: it compares ETags with
-replies.py and builds its response with replies.py. models.py generates the pydantic models of records, pages and
+replies.py, which also builds its response. models.py generates the pydantic models of records, pages and
 bulk requests, and params.py has the shared query parameters.
 
 The other modules hold the handlers of one subject each:

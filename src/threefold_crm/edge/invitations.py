@@ -184,9 +184,7 @@ async def _check_unused(tx: Tx, email: str) -> None:
         )
 
 
-async def first_administrator(
-    database: Database, *, name: str, email: str, again: bool = False
-) -> str:
+async def first_administrator(database: Database, *, name: str, email: str, again: bool = False) -> str:
     """Invite the first administrator, and return the token. Access to the database is the only permission needed.
 
     Raises Refused if an administrator has a device already, unless ``again``, which restores access when all

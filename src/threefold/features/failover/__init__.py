@@ -8,7 +8,7 @@ Each site runs an agent (`threefold standby`). Start with site_agent.py, which r
 3. site_role.py does what the journal asks of this site, with the package `switching`. To follow the warm standby,
    continue with switching/standby_manager.py, and then with the package `features.standby`.
 4. protect/sites/agent_beacon.py publishes the agent's status. It includes the state of the system (states.py), and the
-   redundancy that is missing (site_agent.py, deficiency.py).
+   redundancy that is missing (`RedundancyWatch`, deficiency.py).
 
 agent_deps.py holds what these parts share, and failover_wiring.py builds them. For an operator's switch,
 request_reader.py reads the state that it is checked against, and switch_host.py decides whether this machine can carry

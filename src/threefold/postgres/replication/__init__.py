@@ -4,7 +4,7 @@ Begin with connection.py, whose `ReplicationLink` offers all commands. wire.py s
 results. stream_messages.py encodes and decodes the messages within a stream. On the path of a commit, socket_watch.py
 calls the receiver of the WAL without a task.
 
-base_backup.py takes a base backup. base_backup.py reads the server's warnings about damaged pages. For an
+base_backup.py takes a base backup, and reads the server's warnings about damaged pages. For an
 incremental backup, incremental_files.py parses the files, and wal_summaries.py finds the tables that were truncated.
 
 Two modules solve problems of a stream over other connections. slots.py detects an invalidated slot, and ends the

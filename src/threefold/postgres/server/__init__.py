@@ -1,7 +1,7 @@
 """A PostgreSQL server on this machine: its process, its control file, and the settings that it accepts.
 
 Begin with process.py, which creates, starts, promotes and stops a server. Before a start, stale_locks.py removes lock
-files that a crash has left. pid_file.py parses postmaster.pid, and pid_file.py uses that to find the server that runs
+files that a crash has left. pid_file.py parses postmaster.pid, and uses that to find the server that runs
 on a data folder. control.py reads the control file, and data_folders.py the links to tablespaces.
 
 Two modules run PostgreSQL without opening a server: single_user.py runs SQL on a stopped one, and accepted_settings.py

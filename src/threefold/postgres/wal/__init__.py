@@ -9,8 +9,7 @@ tablespace_records.py for CREATE TABLESPACE, and database_records.py for databas
 
 To follow the changes of rows, splitter.py splits a stream of WAL into records, and heap.py decodes them into the events
 of heap_events.py. heap_counts.py counts the changed rows of each transaction. pg_class.py finds the names of relations
-in the WAL, in pages that page_images.py decompresses. protect/leader/group_commit.py notices the records that a session
-waits for.
+in the WAL, in pages that page_images.py decompresses.
 
 For speed, compiled_source.py joins splitter.py, page_search.py, heap.py and heap_counts.py into one module that mypyc
 compiles. Callers import these readers from readers.py, which takes the compiled ones if they were built.

@@ -27,7 +27,7 @@ keeps the WAL on the local disk while fewer than two stores answer.
 `storage/quorum/heirs.py`, and writes the beacon meanwhile.
 
 **A store that was away, or is replaced.** `voters.py` fills the store with `fill.py`, except for the copies that are
-still on their way. `fill.py` has the rules for the application's files. `store_replacement.py` has the steps of a
+still on their way. `fill.py` also has the rules for the application's files. `store_replacement.py` has the steps of a
 replacement.
 
 **A new part of the log.** `part_snapshot.py` logs what stays recoverable, and takes the part's first snapshot with

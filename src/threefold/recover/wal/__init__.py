@@ -6,7 +6,6 @@ through `wal_scan.py`, which rewrites CREATE TABLESPACE and keeps the records th
 
 `stop_point.py` then finds the exact end of the replay and cuts the WAL there. It searches the files with
 `restored_wal.py`, and `uncommitted.py` handles statements such as a DROP DATABASE that had not committed at the target.
-`recover/placement.py` makes PostgreSQL follow the right timeline.
 
 A long log is replayed while it is fetched: `wal_feed.py` finds how far that is safe, and sets the pace.
 """

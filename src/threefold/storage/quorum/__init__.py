@@ -9,11 +9,10 @@ that decides every race.
 what slot 0 of an epoch says about the earlier epochs. The protocol code performs no I/O: it hands out the requests of
 requests.py, and driver.py performs them. slot_view.py turns the answers of the stores into the state of one slot.
 
-**A commit.** protect/leader/stream.py receives the WAL. appender.py cuts it into entries (appender.py,
-writer_limits.py), and log_writer.py creates them with storage/stores/frame_stream.py or storage/stores/remote.py. When
-they are on two stores, protect/leader/stream.py reports the new position to PostgreSQL.
-Later, builder.py joins the settled entries into segments of 16 MiB, bundles.py copies small entries into bundles, and
-trim.py deletes the entries that are in segments.
+**A commit.** protect/leader/stream.py receives the WAL. appender.py cuts it into entries (writer_limits.py), and
+log_writer.py creates them with storage/stores/frame_stream.py or storage/stores/remote.py. When they are on two stores,
+protect/leader/stream.py reports the new position to PostgreSQL. Later, builder.py joins the settled entries into
+segments of 16 MiB, bundles.py copies small entries into bundles, and trim.py deletes the entries that are in segments.
 
 **When each store gets its copy.** No invariant depends on this. dispatcher.py keeps a queue for each store
 (send_queue.py), and line_budget.py limits the bytes in flight. The third store can get batches, or rest

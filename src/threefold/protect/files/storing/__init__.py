@@ -12,6 +12,6 @@ Read in this order:
    inherits nothing from a clone.
 
 Beside that, reporter.py describes the set's state, and healer.py sends lost content again. row_lookup.py regularly
-looks up the files of the database's rows in the stores. keeper.py requests a scan when unchanged files need new
+looks up the files of the database's rows in the stores. keeper.py also requests a scan when unchanged files need new
 versions.
 """
