@@ -12,13 +12,13 @@ import pytest
 from tests.support.sites.settings_text import GOOD, load_good, store_sections
 from threefold.features.cost.measurements import Growth
 from threefold.features.cost.model import retained_data
-from threefold.features.cost.prices import parse_prices
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import MAX_BYTES, FileMissing, decode, read_text, stripped
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.values import duration, warn_of_secret
+from threefold.storage.traffic.prices import parse_prices
 from threefold.storage.vault.retention import RetentionPolicy
 
 TEXT = 'site = "Köln"\nname = "crm"\n'

@@ -19,9 +19,9 @@ from threefold.features.cost.cost_report import CostReport, facts, report_of
 from threefold.features.cost.measurements import Growth, Measurements, YearlyTraffic
 from threefold.features.cost.measuring import _stored, priced_stores
 from threefold.features.cost.objectives import Objectives
-from threefold.features.cost.prices import parse_prices
 from threefold.protect.components import Components
 from threefold.settings.sections.sections import load
+from threefold.storage.traffic.prices import parse_prices
 
 PRICES = parse_prices((files("threefold.features.cost") / "prices.toml").read_text(), "shipped")
 SETTINGS = """

@@ -36,7 +36,7 @@ from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.hints import Shell
 from threefold.protect.primary.commit_wait import Effect, commit_finding
 from threefold.protect.reports.files_beacon import WantedSet
-from threefold.protect.reports.wait_history import STEP_S, History
+from threefold.protect.reports.wait_history import STEP_S, WaitHistory
 
 MARKUP = '<img src=x onerror="alert(1)">'
 NOT_WAITING = Commits((commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))
@@ -164,7 +164,7 @@ def test_the_worst_system_is_first_and_an_unmeasured_one_claims_nothing() -> Non
 
 def test_the_charts_mark_the_time_without_a_leader() -> None:
     now = NOW.timestamp()
-    history = History().with_sample(now - 3 * STEP_S, 0.002, 0.0).with_sample(now, 0.004, 20.0)
+    history = WaitHistory().with_sample(now - 3 * STEP_S, 0.002, 0.0).with_sample(now, 0.004, 20.0)
     wait, lag = charts_of(history, now)
     assert (wait.span, wait.gaps, [step for step, _ in wait.bars]) == ("30 min", (12, 13), [11, 14])
     assert (wait.summary, lag.summary) == ("last 4.0 ms, highest 4.0 ms", "last 21 s, highest 21 s")

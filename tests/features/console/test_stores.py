@@ -16,9 +16,9 @@ from threefold.features.console.console_visit import TEMPLATES
 from threefold.features.console.pages.stores_page import rows_of
 from threefold.features.console.store_facts import StoredContents
 from threefold.features.cost.objectives import Objectives
-from threefold.features.cost.prices import money
 from threefold.health.rules.protection import LeaderSeen
 from threefold.settings.sections.sections import Settings, load
+from threefold.storage.traffic.prices import money
 from threefold.upkeep.prune.merged_listing import StoreListing
 from threefold.upkeep.scrub.inventory import StoreStatus
 from threefold.upkeep.scrub.scrub_record import ScrubRecord

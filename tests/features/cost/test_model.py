@@ -32,10 +32,10 @@ from threefold.features.cost.model import (
     transfer_cost,
 )
 from threefold.features.cost.objectives import Objectives, cheapest, price_plans, rto_cold, rto_warm
-from threefold.features.cost.prices import Provider, parse_prices
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.storage.stores.health import StoreOperation, Traffic
+from threefold.storage.traffic.prices import Provider, parse_prices
 from threefold.storage.traffic.request_counts import (
     Count,
     Recovered,

@@ -9,10 +9,10 @@ import pytest
 
 from threefold.features.cost.measurements import YEAR_S, Growth, Measurements, YearlyTraffic
 from threefold.features.cost.model import ProtectionPlan, total
-from threefold.features.cost.price_table import shipped_prices
-from threefold.features.cost.prices import guess_note, parse_prices
 from threefold.features.cost.projection import traffic_under
 from threefold.features.cost.stores_outlook import DatabaseActivity, PlannedStore, forecast
+from threefold.settings.price_table import shipped_prices
+from threefold.storage.traffic.prices import guess_note, parse_prices
 from threefold.storage.vault.retention import RetentionPolicy
 
 _PRICES = parse_prices(shipped_prices(), "shipped")

@@ -11,12 +11,12 @@ import pytest
 from tests.support import ROOT
 from threefold.cli.init.prompts import wrapped
 from threefold.cli.init.store_report import outlook_lines
-from threefold.features.cost.price_table import terms_of
 from threefold.features.cost.stores_outlook import StoresOutlook, outlook_of
 from threefold.health.checks.store_requirements import check_keys
 from threefold.health.requirements.activity import ASSUMED, DAY_S, Activity
 from threefold.host.init.for_database.store_trial import StoreTrial, Trial
 from threefold.kernel.output.finding import Severity
+from threefold.settings.price_table import terms_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.keeping import DEFAULT_PERIOD, Keeping
 from threefold.storage.terms import worth_sparing

@@ -79,7 +79,7 @@ def named_in_the_source() -> Iterable[Finding]:
 def of_lost_data() -> Iterable[Finding]:
     """One function gives these kinds different severities, so it is run for each case."""
     subjects = ["database", "other", "files/kept", "files/former", "store/S1", "run/scrub", "run/verify"]
-    gone = (lost_data.Gone("", "", "a pack is lost"),)
+    gone = (lost_data.LostPart("", "", "a pack is lost"),)
     for subject, current, has_fallback, found_by in product(subjects, ["", "lost"], [False, True], ["scrub", "verify"]):
         damage = lost_data.Damage(current, gone, found_by=found_by, has_fallback=has_fallback)
         yield from integrity_findings(lost_data.Integrity({subject: damage}), ["kept"], ["S1"])

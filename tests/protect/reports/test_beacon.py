@@ -10,7 +10,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding
 from threefold.protect.reports.leader_beacon import BEACON, LEADER, LeaderStatus, StoreLine
 from threefold.protect.reports.line_report import LineReport
-from threefold.protect.reports.wait_history import History
+from threefold.protect.reports.wait_history import WaitHistory
 
 KEYRING = Keyring(bytes(32))
 FIRST_VERSION = {
@@ -53,7 +53,7 @@ def test_newer_fields_are_encoded_and_decoded() -> None:
     status = LeaderStatus(
         1, "w", "h", "m", 7, 1, "2026-12-21T12:00:00.000+00:00", "streaming", "", 7, 1, Lsn(1), Lsn(2), "sync", 0.0,
         stores=(StoreLine("S1", "voting", 0, 0, 0.0, 0.0, ""),), puts_per_store={"S1": 4}, commits=report,
-        accepted_s={"S1": 0.2}, voters=("S1",), history=History().with_sample(1e9, 0.002, 0.0),
+        accepted_s={"S1": 0.2}, voters=("S1",), history=WaitHistory().with_sample(1e9, 0.002, 0.0),
     )  # fmt: skip
     assert BEACON.decode(BEACON.encode(status, KEYRING, bytes(NONCE_BYTES)), KEYRING) == status
 

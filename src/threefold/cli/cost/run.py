@@ -22,11 +22,11 @@ from threefold.features.cost.measurements import YEAR_S, YearlyTraffic
 from threefold.features.cost.measuring import measure_cost
 from threefold.features.cost.model import lost_changes, requests_cost, total
 from threefold.features.cost.objectives import Objectives, PricedPlan, cheapest
-from threefold.features.cost.price_table import prices_of, providers_of, shipped_prices
-from threefold.features.cost.prices import money
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.output.words import duration as short
+from threefold.settings.price_table import prices_of, providers_of, shipped_prices
+from threefold.storage.traffic.prices import money
 
 NOTHING: Final = (
     "Nothing was measured yet. `threefold protect` (or `threefold up`) counts requests\n"

@@ -17,7 +17,6 @@ from threefold.cli.drill.options import DrillRunOptions
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress_bar import BarProgress
-from threefold.features.cost.price_table import prices_of
 from threefold.features.drill import result_words, workspace
 from threefold.features.drill.drill_result import DrillResult
 from threefold.features.drill.drill_runner import DrillRunner
@@ -33,6 +32,7 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
 from threefold.protect.components import Components, open_parts
 from threefold.recover.folder.running_mark import present, system_id
+from threefold.settings.price_table import prices_of
 from threefold.settings.sections.drill_section import DEFAULT_PLAN
 from threefold.settings.sections.sections import Settings
 

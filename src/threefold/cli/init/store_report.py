@@ -8,8 +8,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 from urllib.parse import urlsplit
 
-from threefold.features.cost.price_table import prices_of
-from threefold.features.cost.prices import OWN
 from threefold.features.cost.stores_outlook import StoresOutlook
 from threefold.health.checks.site_stores import site_finding
 from threefold.health.checks.survival_notice import worth_saying
@@ -19,8 +17,10 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import milliseconds, plural, sentence, together
 from threefold.protect.reports.survival import Survival
+from threefold.settings.price_table import prices_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.stores.sftp.sftp_failures import CHANGED_HOST_KEY
+from threefold.storage.traffic.prices import OWN
 
 
 def verdict(tested: StoreTrial) -> str:

@@ -11,7 +11,6 @@ from pathlib import Path
 
 from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.serve_systems import MonitoredWork, serve_systems
-from threefold.features.cost.price_table import terms_of
 from threefold.features.desk_feed.desk_feeder import DeskFeeder
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.failover.failover_checks import overdue_of
@@ -53,6 +52,7 @@ from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.recover.estimate.estimate import Rates
 from threefold.settings.master_keys import wrapped_key_if_needed
 from threefold.settings.opened_stores import named_stores
+from threefold.settings.price_table import terms_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import Membership, StoreReplacedError
 from threefold.upkeep.prune.prune_wiring import renewal_of

@@ -10,7 +10,6 @@ from typing import Final
 from threefold.cli.records.options import WatchOptions
 from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
-from threefold.features.cost.price_table import terms_of
 from threefold.features.undo.alerts.change_detector import AlertRules
 from threefold.features.undo.alerts.log_watcher import WATCHING, WatchHealth, WatchSetup, watch_log
 from threefold.features.undo.live_database import audit_trail, live_database
@@ -23,6 +22,7 @@ from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts
+from threefold.settings.price_table import terms_of
 from threefold.settings.sections.sections import load
 
 _NICENESS: Final = 10

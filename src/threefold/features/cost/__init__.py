@@ -4,5 +4,5 @@ measuring.py reads the stores for `threefold cost`, and cost_report.py puts the 
 extrapolates the measured traffic to a year, projection.py converts it to other set-ups, model.py prices it, and
 objectives.py finds the cheapest set-up that meets RPO and RTO. stores_outlook.py predicts the bill of a system that has
 not run yet, and turns that into the advice of `threefold init`.
-price_table.py reads the prices, which prices.py parses.
+settings/price_table.py reads the prices, which storage/traffic/prices.py parses.
 """

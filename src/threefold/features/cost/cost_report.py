@@ -19,11 +19,11 @@ from threefold.features.cost.model import (
     single_store_costs,
 )
 from threefold.features.cost.objectives import Objectives, PricedPlan, Rto, cheapest, price_plans, rto_cold, rto_warm
-from threefold.features.cost.prices import Prices, Provider, guess_note
 from threefold.features.cost.projection import lagging_under
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.values import duration
 from threefold.storage.terms import may_lag
+from threefold.storage.traffic.prices import Prices, Provider, guess_note
 from threefold.upkeep.prune.prune_wiring import policy_of
 
 CONFIGURED: Final = "as it is"  # the configured retention, as a key in the JSON output

@@ -22,14 +22,14 @@ from threefold.features.cost.measurements import (
 )
 from threefold.features.cost.model import kept_days_of
 from threefold.features.cost.objectives import Objectives
-from threefold.features.cost.price_table import providers_of, terms_of
-from threefold.features.cost.prices import Prices
 from threefold.health.requirements.activity import read_counters
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.protect.components import Components, active_site_reader, journal_of
 from threefold.protect.sites.switch_steps import StepKind
 from threefold.settings.opened_stores import store_configs
+from threefold.settings.price_table import providers_of, terms_of
 from threefold.storage.stores.keeping_probe import late_freeing
+from threefold.storage.traffic.prices import Prices
 from threefold.storage.traffic.request_counts import FILES, LOG
 from threefold.storage.traffic.traffic_recorder import read_traffic
 from threefold.storage.vault.chunk_store import Vault

@@ -22,7 +22,6 @@ from itertools import pairwise, product
 from typing import Final
 
 from threefold.features.cost.measurements import YEAR_S, Growth, Measurements, TrafficSetup, YearlyTraffic
-from threefold.features.cost.prices import OWN, Prices, Provider
 from threefold.features.cost.projection import traffic_under
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine.snapshot_memory import USUAL_PACK_BYTES
@@ -30,6 +29,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.stores.keeping import DEFAULT_PERIOD, Keeping
 from threefold.storage.terms import StoreTerms
+from threefold.storage.traffic.prices import OWN, Prices, Provider
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.retention import RetentionPolicy, kept, with_log
 

@@ -13,8 +13,8 @@ from typing import Final
 
 from threefold.features.cost.measurements import Measurements
 from threefold.features.cost.model import Assumptions, Costs, ProtectionPlan, costs, recovery_bytes
-from threefold.features.cost.prices import Prices, Provider
 from threefold.kernel.output.words import exact_duration
+from threefold.storage.traffic.prices import Prices, Provider
 
 _READS_AT_ONCE: Final = 4  # the number of parallel reads in a recovery
 _START_S: Final = 10.0  # for PostgreSQL to start, replay and promote; see docs/explanation/performance.md

@@ -16,16 +16,16 @@ from typing import Final
 
 from threefold.features.cost.measurements import DAY_S, YEAR_S, Growth, YearlyTraffic
 from threefold.features.cost.model import MONTHS, kept_days_of, requests_cost, retained_data, storage_cost
-from threefold.features.cost.price_table import prices_of, providers_of
-from threefold.features.cost.prices import OWN, Prices, Provider
 from threefold.features.cost.projection import entry_rate, lagging_store, log_write_rate
 from threefold.host.init.for_database.store_trial import Trial
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import milliseconds, together
+from threefold.settings.price_table import prices_of, providers_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import places_of
 from threefold.storage.quorum.object_keys import SEGMENT_BYTES
 from threefold.storage.terms import SPARSE_BEACON_S, StoreTerms
+from threefold.storage.traffic.prices import OWN, Prices, Provider
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.upkeep.prune.prune_wiring import policy_of
 

@@ -6,11 +6,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold.features.cost.prices import Prices, Provider, guess_note
 from threefold.features.drill.drill_result import DrillCost, DrillResult, Estimate, StoreUse, Timing
 from threefold.kernel.output.words import duration, size
 from threefold.recover.estimate.estimate import Sizes, about, measured_times, rates_after, rates_sentences
 from threefold.storage.stores.health import StoreOperation, Traffic
+from threefold.storage.traffic.prices import Prices, Provider, guess_note
 
 _GB: Final = 10**9
 _MILLION: Final = 10**6

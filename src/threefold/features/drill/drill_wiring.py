@@ -14,7 +14,6 @@ from typing import Final
 
 from psycopg.conninfo import make_conninfo
 
-from threefold.features.cost.prices import Prices
 from threefold.features.crm_plugin import installed_crm
 from threefold.features.drill.application import ApplicationCheck, without_credentials
 from threefold.features.drill.costs import Tariff
@@ -41,6 +40,7 @@ from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.drill_section import DEFAULT_PLAN, DrillPlan
 from threefold.settings.sections.sections import Settings
 from threefold.settings.stored_settings import without_access_keys
+from threefold.storage.traffic.prices import Prices
 
 _OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
 _DESK: Final = "The emergency desk was not tried; `threefold drill run` on its machine rehearses the day there."

@@ -36,7 +36,7 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.line_meter import LineReading
 from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.store_writes import StoreWrites
-from threefold.protect.reports.wait_history import History, StepMean
+from threefold.protect.reports.wait_history import StepMean, WaitHistory
 from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ABSENT, Unknown
@@ -411,8 +411,8 @@ class LeaderBeacon:
             self._idleness.wake(now)
         return self._idleness.permitted and self._idleness.is_quiet(now)
 
-    def _history(self, lag_s: float | None) -> History:
+    def _history(self, lag_s: float | None) -> WaitHistory:
         """Return the last beacon's history of commit waits and lags, extended by the current measurements."""
         last, now = self._deps.feed.status, self._deps.clock.now().timestamp()
-        before = last.history if last and last.history else History()
+        before = last.history if last and last.history else WaitHistory()
         return before.with_sample(now, self._commit_wait.at(now), lag_s)

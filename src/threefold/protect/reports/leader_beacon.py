@@ -43,7 +43,7 @@ from threefold.protect.reports.stored_findings import (
     with_facts_of_text,
 )
 from threefold.protect.reports.survival import Kept
-from threefold.protect.reports.wait_history import History
+from threefold.protect.reports.wait_history import WaitHistory
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.log_parts import line_of, timeline_of
 from threefold.storage.stores.beacons import Beacon, BeaconCopies, Certainty
@@ -115,7 +115,7 @@ class LeaderStatus:
     voters: tuple[str, ...] | None = None  # the stores that this epoch counts; None: not reported
     part: int = 0  # the part of the log (storage/quorum/log_parts.py)
     snapshot_pending: bool = False  # the newest part has no snapshot yet, so its changes cannot be recovered
-    history: History | None = None
+    history: WaitHistory | None = None
     idle_s: float = 0.0  # the leader is idle: its next beacon may take this long
     paused_s: float = 0.0  # the part of ``accepted_s`` in which the leader was idle, and tried no write
     is_sparse: bool = False  # the leader is idle, and new WAL does not cause a beacon at once

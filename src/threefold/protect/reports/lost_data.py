@@ -36,7 +36,7 @@ _HINT: Final = "run `threefold store status`"
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class LostPart:
     """Earlier moments that cannot be recovered whole. The times are ISO 8601, and "" leaves that end open.
 
     Without ``is_certain``, a store that did not answer may still have them.
@@ -61,7 +61,7 @@ class Damage:
     """
 
     current: str = ""
-    gone: Mandatory[tuple[Gone, ...]] = ()
+    gone: Mandatory[tuple[LostPart, ...]] = ()
     snapshots: Mapping[str, str] = field(default_factory=dict)
     keys: Mandatory[tuple[str, ...]] = ()
     found_by: str = ""

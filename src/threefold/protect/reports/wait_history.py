@@ -20,7 +20,7 @@ _FACTOR: Final = 1.068
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class WaitHistory:
     """The commit wait and the lag of the last three hours, with one byte for each step of two minutes.
 
     ``waits`` and ``lags`` are these bytes in Base64. ``step`` is the Unix time of the last bytes, divided by `STEP_S`.
@@ -38,14 +38,14 @@ class History:
         """Return for each step up to ``now`` the highest reported age of a change not on two stores, or None."""
         return [_seconds(level) for level in self._levels(self.lags, now)]
 
-    def with_sample(self, now: float, wait_s: float | None, lag_s: float | None) -> History:
+    def with_sample(self, now: float, wait_s: float | None, lag_s: float | None) -> WaitHistory:
         """Return the history with a new measurement in the step of ``now``.
 
         ``wait_s`` replaces the step's wait, and the highest ``lag_s`` of the step stays. None means not measured.
         """
         waits, lags = self._levels(self.waits, now), self._levels(self.lags, now)
         waits[-1], lags[-1] = _level(wait_s) or waits[-1], max(_level(lag_s), lags[-1])
-        return History(int(now // STEP_S), *(b64encode(each.lstrip(b"\0")).decode() for each in (waits, lags)))
+        return WaitHistory(int(now // STEP_S), *(b64encode(each.lstrip(b"\0")).decode() for each in (waits, lags)))
 
     def _levels(self, text: str, now: float) -> bytearray:
         """Decode one series into exactly `STEPS` bytes that end at ``now``, with 0 for steps without a measurement."""

@@ -8,7 +8,7 @@ from datetime import datetime
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command, FreeText, Remedy
 from threefold.kernel.output.words import moment
-from threefold.protect.reports.lost_data import DATABASE, FILES, OTHER, RUN, STORE, Damage, Gone, Integrity
+from threefold.protect.reports.lost_data import DATABASE, FILES, OTHER, RUN, STORE, Damage, Integrity, LostPart
 
 
 def integrity_findings(record: Integrity, sets: Collection[str], stores: Collection[str]) -> list[Finding]:
@@ -29,7 +29,7 @@ def integrity_findings(record: Integrity, sets: Collection[str], stores: Collect
     return findings
 
 
-def describe_gone(gone: Gone) -> str:
+def describe_gone(gone: LostPart) -> str:
     """Say which moments are gone, and why."""
     if gone.since and gone.since == gone.until:
         state = "is gone or incomplete" if gone.is_certain else "may be unavailable"

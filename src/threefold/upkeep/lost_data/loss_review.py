@@ -23,7 +23,7 @@ from threefold.protect.reports.lost_data import (
     INTACT,
     RUN,
     Damage,
-    Gone,
+    LostPart,
     read_integrity,
     record_integrity,
 )
@@ -203,14 +203,14 @@ def _with_lost_manifest(damage: Damage, catalogue: SnapshotCatalogue, suspects: 
     return replace(damage, current=current, keys=tuple(sorted({*damage.keys, *keys})), has_fallback=True)
 
 
-def _gone(summaries: Sequence[Summary], reasons: Mapping[str, str]) -> Iterator[Gone]:
+def _gone(summaries: Sequence[Summary], reasons: Mapping[str, str]) -> Iterator[LostPart]:
     """Yield, for each part of the log, the period before its first intact snapshot. Later moments can start there.
 
     A single moment is a period of its own.
     """
     for each in summaries:
         if each.is_single and each.id in reasons:
-            yield Gone(iso(each.stopped), iso(each.stopped), "the stores have lost data of this old copy")
+            yield LostPart(iso(each.stopped), iso(each.stopped), "the stores have lost data of this old copy")
     summaries = [each for each in summaries if not each.is_single]
     for _, of_part in groupby(summaries, attrgetter("part")):
         first = next(of_part)
@@ -220,7 +220,7 @@ def _gone(summaries: Sequence[Summary], reasons: Mapping[str, str]) -> Iterator[
             reason = "the stores have lost data of the database"
             if reasons[first.id] == _LOG_GAP:
                 reason = "the log has a gap in this period, so only the moments before the gap may be recoverable"
-            yield Gone(iso(first.stopped), until, reason)
+            yield LostPart(iso(first.stopped), until, reason)
 
 
 class _Search:

@@ -20,7 +20,6 @@ from threefold.features.console.planned_recovery import (
     target_text,
 )
 from threefold.features.console.recovered_copies import HOST, RecoveredCopy, copy_for, free_port
-from threefold.features.cost.price_table import prices_of
 from threefold.features.drill.drill_result import DrillCheck
 from threefold.features.drill.drill_runner import DrillRunner
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
@@ -35,6 +34,7 @@ from threefold.recover.before.first_questions import protected_server
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.running_mark import is_present, system_id
 from threefold.recover.machine.first_checks import check_access
+from threefold.settings.price_table import prices_of
 from threefold.settings.sections.drill_section import DEFAULT_PLAN
 from threefold.storage.vault.chunk_store import Vault
 

@@ -12,10 +12,10 @@ from threefold.features.console.console_visit import Visit
 from threefold.features.console.store_facts import StoredContents, contents_of
 from threefold.features.cost.measurements import YearlyTraffic
 from threefold.features.cost.model import requests_cost, transfer_cost
-from threefold.features.cost.price_table import prices_of, providers_of
 from threefold.features.drill.reports.report_words import money
 from threefold.kernel.errors import BadInput, NotFound, Unavailable
 from threefold.kernel.output.words import duration, plural, size
+from threefold.settings.price_table import prices_of, providers_of
 from threefold.settings.sections.sections import Settings
 from threefold.upkeep.prune.merged_listing import StoreListing
 

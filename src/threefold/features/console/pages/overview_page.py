@@ -33,7 +33,7 @@ from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.remedy import Remedy, steps_of
 from threefold.kernel.output.words import duration
-from threefold.protect.reports.wait_history import STEP_S, History
+from threefold.protect.reports.wait_history import STEP_S, WaitHistory
 from threefold.recover.estimate.estimate import about
 
 HEIGHT: Final = 100
@@ -132,7 +132,7 @@ class Chart:
     gaps: tuple[int, ...]
 
 
-def charts_of(history: History, now: float) -> tuple[Chart, ...]:
+def charts_of(history: WaitHistory, now: float) -> tuple[Chart, ...]:
     """Build the overview's charts of waits and lags. There are none without a value of the last hours."""
     waits, lags = history.waits_s(now), history.lags_s(now)
     first = next((step for step, lag in enumerate(lags) if lag is not None), None)

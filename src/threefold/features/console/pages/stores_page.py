@@ -11,15 +11,15 @@ from threefold.features.console.console_words import store_words
 from threefold.features.console.store_facts import answering, contents_of, newest_locks
 from threefold.features.cost.measuring import measure_cost
 from threefold.features.cost.objectives import Objectives
-from threefold.features.cost.price_table import prices_of
-from threefold.features.cost.prices import money
 from threefold.health.status.status_lines import StatusLine, Tone
 from threefold.health.status.status_words import store_state
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import exact_duration
 from threefold.recover.sheet.page import to_html
 from threefold.recover.sheet.recovery_sheet import facts_of_system, sheet_of
+from threefold.settings.price_table import prices_of
 from threefold.settings.sections.sections import Settings
+from threefold.storage.traffic.prices import money
 from threefold.upkeep.scrub.scrub_record import read_record
 from threefold.upkeep.scrub.scrub_words import last_scrub
 

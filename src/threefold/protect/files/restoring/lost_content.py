@@ -11,7 +11,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMaste
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.restoring.restore_result import PathTally
-from threefold.protect.reports.lost_data import INTACT, Damage, Gone
+from threefold.protect.reports.lost_data import INTACT, Damage, LostPart
 from threefold.storage.files import set_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.compaction import needed
@@ -61,11 +61,11 @@ class LostContent:
             current = f"the stores have lost {plural(files.count, 'file')} of {name} ({files.names()})"
         return Damage(current, tuple(self._gone()), keys=tuple(sorted(self.damaged)))
 
-    def _gone(self) -> Iterator[Gone]:
+    def _gone(self) -> Iterator[LostPart]:
         """Yield the period whose list of files is lost, and the one that covers all lost earlier versions."""
         name = self.catalogue.stores.name
         if healed_us := max(self.catalogue.summary.lost.values(), default=0):
-            yield Gone("", iso(time_of(healed_us)), f"the list of the files of {name} is incomplete")
+            yield LostPart("", iso(time_of(healed_us)), f"the list of the files of {name} is incomplete")
         files = PathTally()
         times: list[int] = []
         for _, records in self.catalogue.table.walk():
@@ -75,7 +75,7 @@ class LostContent:
                 times += [each.changed_us for pair in lost for each in pair]
         if times:
             reason = f"earlier versions of {plural(files.count, 'file')} of {name} are lost ({files.names()})"
-            yield Gone(iso(time_of(min(times))), iso(time_of(max(times))), reason)
+            yield LostPart(iso(time_of(min(times))), iso(time_of(max(times))), reason)
 
 
 async def assess_set(

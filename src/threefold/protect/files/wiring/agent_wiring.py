@@ -12,7 +12,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.features.cost.price_table import terms_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import refresh_variables
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
@@ -31,6 +30,7 @@ from threefold.protect.sites.files_site_rule import why_idle
 from threefold.settings.file_paths import path_at
 from threefold.settings.no_credentials import key_variables
 from threefold.settings.opened_stores import store_configs
+from threefold.settings.price_table import terms_of
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.files.set_stores import SetStores

@@ -6,12 +6,12 @@ from importlib.resources import files
 from pathlib import Path
 from typing import Final
 
-from threefold.features.cost.prices import Prices, Provider, parse_prices
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import read_text
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import places_of
 from threefold.storage.terms import StoreTerms
+from threefold.storage.traffic.prices import Prices, Provider, parse_prices
 
 _SHIPPED: Final = "prices.toml"
 
