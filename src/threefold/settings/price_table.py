@@ -25,7 +25,7 @@ def prices_of(settings: Settings, path: Path | None = None) -> Prices:
 
 
 def shipped_prices() -> str:
-    return (files("threefold.features.cost") / _SHIPPED).read_text()
+    return (files("threefold.storage.traffic") / _SHIPPED).read_text()
 
 
 def providers_of(settings: Settings, prices: Prices) -> dict[str, Provider]:

@@ -23,7 +23,7 @@ from threefold.protect.components import Components
 from threefold.settings.sections.sections import load
 from threefold.storage.traffic.prices import parse_prices
 
-PRICES = parse_prices((files("threefold.features.cost") / "prices.toml").read_text(), "shipped")
+PRICES = parse_prices((files("threefold.storage.traffic") / "prices.toml").read_text(), "shipped")
 SETTINGS = """
 [system]
 name = "crm"

@@ -47,7 +47,7 @@ from threefold.storage.traffic.request_counts import (
 from threefold.storage.traffic.traffic_recorder import counts_beacon
 from threefold.storage.vault.retention import RetentionPolicy
 
-PRICES = parse_prices((files("threefold.features.cost") / "prices.toml").read_text(), "shipped")
+PRICES = parse_prices((files("threefold.storage.traffic") / "prices.toml").read_text(), "shipped")
 NOW = datetime(2026, 11, 30, 12, tzinfo=UTC)
 KEYRING = Keyring(bytes(32))
 
@@ -342,7 +342,7 @@ def test_growth_is_derived_from_packs_and_snapshots() -> None:
     ],
 )
 def test_invalid_price_is_named(old: str, new: str, said: str) -> None:
-    text = (files("threefold.features.cost") / "prices.toml").read_text()
+    text = (files("threefold.storage.traffic") / "prices.toml").read_text()
     assert old in text
     with pytest.raises(BadInput, match=said) as error:
         parse_prices(text.replace(old, new, 1), "prices.toml")

@@ -1,1 +1,1 @@
-"""Counts the requests to the stores and saves the counts, from which `threefold cost` predicts the bill."""
+"""Counts the requests to the stores, and has the providers' prices for them. `threefold cost` predicts the bill."""

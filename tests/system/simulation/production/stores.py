@@ -16,6 +16,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.protect.reports import leader_beacon
 from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.stores.beacons import Beacon
 from threefold.storage.stores.store import Unknown
 
 KEYRING = Keyring(bytes(32))
@@ -124,9 +125,16 @@ def skip_beacon_encryption(patches: pytest.MonkeyPatch) -> None:
     """Store each beacon as its place in a list, because decoding it for each poll is slow."""
     written: list[leader_beacon.LeaderStatus] = []
 
-    def encode(status: leader_beacon.LeaderStatus, *_: object) -> bytes:
-        written.append(status)
+    real_encode, real_decode = Beacon.encode, Beacon.decode
+
+    def encode(beacon: Beacon, record: Any, *rest: Any) -> bytes:
+        if beacon.key != leader_beacon.BEACON.key:
+            return real_encode(beacon, record, *rest)
+        written.append(record)
         return b"%d" % len(written)
 
-    patches.setattr(leader_beacon, "encode", encode)
-    patches.setattr(leader_beacon, "decode", lambda body, _: written[int(body) - 1])
+    def decode(beacon: Beacon, body: bytes, keyring: Keyring) -> Any:
+        return written[int(body) - 1] if beacon.key == leader_beacon.BEACON.key else real_decode(beacon, body, keyring)
+
+    patches.setattr(Beacon, "encode", encode)
+    patches.setattr(Beacon, "decode", decode)
