@@ -166,11 +166,11 @@ async def test_nothing_is_sent_after_the_time_limit(monkeypatch: pytest.MonkeyPa
 def test_the_import_is_late_and_a_lookup_that_hangs_does_not_delay_the_exit() -> None:
     script = """if True:
         import asyncio, contextlib, socket, sys, threading
-        from threefold.kernel.network.http_client import NoAnswer, Request, send
+        from threefold.kernel.network.http_client import HttpRequest, NoAnswer, send
         assert "httpx" not in sys.modules
         socket.getaddrinfo = lambda *query: threading.Event().wait()
         with contextlib.suppress(NoAnswer):
-            asyncio.run(send(Request("GET", "http://store.invalid/"), 0.1))
+            asyncio.run(send(HttpRequest("GET", "http://store.invalid/"), 0.1))
     """
     subprocess.run([sys.executable, "-c", script], check=True, timeout=HANG_S)
 

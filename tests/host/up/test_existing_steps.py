@@ -41,6 +41,10 @@ async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
         "required": True,
         "detail": "S2 cannot be reached",
         "remedy": "",
+        "id": "store/S2",
+        "severity": "critical",
+        "cause": "S2 cannot be reached",
+        "consequence": "",
     }
     answers = {"check": {"findings": [lost]}, "status": {"log": None, "trouble": "too few answer"}, "list": listed}
 

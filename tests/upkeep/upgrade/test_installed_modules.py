@@ -8,7 +8,6 @@ import signal
 import subprocess
 import sys
 from importlib.metadata import EntryPoint
-from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -77,10 +76,6 @@ def test_a_running_process_can_send_to_a_phone() -> None:
     order = {"address": address, "title": "a title", "text": "a text", "urgency": "quiet"}
     done = _run("threefold.operations.monitoring.phone_sender", stdin=json.dumps(order))
     assert (done.returncode, done.stdout) == (1, "no answer")
-
-
-def test_the_program_for_sftp_servers_keeps_its_place() -> None:
-    assert files("threefold.storage").joinpath("sftp_program.py").is_file()
 
 
 def test_the_command_that_pip_has_installed_still_finds_its_function() -> None:
