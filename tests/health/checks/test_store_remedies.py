@@ -141,11 +141,13 @@ async def test_buckets_that_refuse_the_key_have_their_remedy_in_the_status_and_t
 
             # Commands have the new key and can read, so only the leader's report shows the fault.
             await revoke_the_leader_s_key("S3")
+            await here.primary.sql("CREATE TABLE work ()")  # the server delays its refusals beyond a beacon's deadline
             await reason(here, "store/S3", unknown_key)
             assert unknown_key in (await refusals(here))["S3"]
             await until(lambda: unknown_key in str(hook.accepted), "the alert")
 
             await revoke_the_leader_s_key("S2")
+            await here.primary.sql("SET synchronous_commit = local; CREATE TABLE more_work ()")
             await reason(here, "stores", f"S2, S3: {unknown_key}")
             await until(
                 lambda: any(f"S2, S3: {unknown_key}" in each["hint"] for each in hook.accepted),
