@@ -252,7 +252,7 @@ class HangingLog(FileLog):
                 await asyncio.Event().wait()
             yield timeline, at, data
 
-request = RecoveryRequest(Latest(), home / "data", start=ServerOptions(find_binaries, port))
+request = RecoveryRequest(Latest(), home / "data", start=StartOptions(find_binaries, port))
 stores = {name: FolderStore(home / name) for name in ("S1", "S2", "S3")}
 log = HangingLog((pg_wal,), system, 1, Lsn(0), Lsn(end), 2**20)
 asyncio.run(recover(request, stores=stores, keyring=KEYRING, clock=CLOCK, progress=NoProgress(), open_log=log.opens()))
