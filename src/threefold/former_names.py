@@ -1,7 +1,7 @@
 """Keeps the names working by which installed units and running processes start a module that has moved.
 
 An upgrade replaces the files below units and processes of an earlier release, which go on running ``python -m NAME``.
-This build starts them by the same names, so that they also start after a return to that release.
+New units use the same names, so that they also start after a return to that release.
 """
 
 from __future__ import annotations

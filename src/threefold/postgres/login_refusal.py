@@ -65,7 +65,7 @@ _PATTERNS: Final = {
     RefusalKind.NO_WAL_SENDER: r"max_wal_senders",
     RefusalKind.NO_CONNECTION: r"connection slots|too many clients",
     RefusalKind.CONNECTION_LIMIT: r"^too many connections",
-    RefusalKind.NOT_READY: r"^the database system is",
+    RefusalKind.NOT_READY: r"^the database system is|^terminating connection",
 }
 _FULL: Final = frozenset({RefusalKind.NO_WAL_SENDER, RefusalKind.NO_CONNECTION, RefusalKind.CONNECTION_LIMIT})
 _NEXT_ATTEMPT: Final = re.compile(
@@ -98,6 +98,8 @@ class LoginRefusal:
     @property
     def is_lasting(self) -> bool:
         """Return whether the server refuses this login until a person changes something."""
+        if self.kind is RefusalKind.AFTER_PASSWORD and not self.answer:
+            return False  # the connection broke
         return not self.is_full and self.kind not in {RefusalKind.NOT_READY, RefusalKind.UNKNOWN}
 
     @property

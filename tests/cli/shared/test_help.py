@@ -30,10 +30,11 @@ sys.stderr.write(" ".join(sys.modules))
 """
 _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
 _LIGHT = re.compile(
-    r"threefold\.(kernel(\.(errors|report|version|installation|local_files))?"
-    r"|kernel\.output(\.(hints|user_shell))?|kernel\.process(\.process_image)?"
-    r"|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|invocation|log_mode|past_folder|settings_options))?)"
-    r"|threefold\.assembly(\.bootstrap(\.crm_plugin)?)?|threefold_crm(\.plugin|\.commands(\.\w+(\.options)?)?)?"
+    r"threefold\.(kernel(\.(errors|report|version|installation|local_files|store_kinds))?"
+    r"|kernel\.network(\.loopback)?|kernel\.protocols(\.phone_address)?|health(\.alerts(\.channel_kinds)?)?"
+    r"|kernel\.output(\.(finding|hints|plain_terms|remedy|user_shell))?|kernel\.process(\.process_image)?"
+    r"|cli(\.\w+(\.options)?|\.shared\.(channel_options|find_settings|help|invocation|log_mode|past_folder|settings_options))?)"
+    r"|threefold\.(former_names|features(\.crm_plugin)?)|threefold_crm(\.plugin|\.commands(\.\w+(\.options)?)?)?"
 )
 
 

@@ -46,10 +46,10 @@ def _commits(**changes) -> Commits:
         # Threefold does not hold these commits back, so it has no way out.
         ({"synchronous_commit": "remote_apply"}, True, False),
         ({"synchronous_commit": None, "overrides": _set("remote_apply")}, True, False),
-        ({"in_recovery": True}, True, False),
         ({"standby_names": OTHER_STANDBY}, True, False),
         ({"standby_names": OTHER_STANDBY, "stand_in": True}, True, False),
-        # Somebody can save.
+        # Somebody can save, or may have found a promoted server.
+        ({"in_recovery": True}, False, False),
         ({"overrides": _set("remote_apply", role="app")}, False, False),
         ({"overrides": _set("remote_apply", database="shop")}, False, False),
         ({"synchronous_commit": "remote_apply", "overrides": _set("on", role="app")}, False, False),

@@ -79,7 +79,7 @@ def locked_out(refusal: str, remedy: str) -> Finding:
         blocks_commits=True,
         plain_cause=plain_terms(refusal),
     )
-    return cause.within(after="; so commits wait without a limit")
+    return cause.within(after="; so commits wait without a limit, unless another machine protects them")
 
 
 def left_open(open_faults: Collection[str], *, protected: bool) -> Iterator[Finding]:

@@ -24,6 +24,9 @@ def with_servers_failure(
     failure = _failure_of(APPLICATION_NAME, failures)
     if failure is None or _has_led_since(leader, failure):
         return assessment
+    # A DRaaS server on another machine may have led for long, unseen. So an old error only explains a measured fault.
+    if assessment.protected or (not failure.is_recent and assessment.protection is not Protection.UNPROTECTED):
+        return assessment
     failed = about_server(
         Severity.CRITICAL,
         f"failed: {failure.message}",
@@ -60,7 +63,7 @@ def with_agents_failure(files: SetCondition, failures: Sequence[StartFailure], c
 def with_guards_failure(absent: Finding | None, failures: Sequence[StartFailure]) -> Finding | None:
     """Add its cause to the finding that no guard is connected."""
     failure = _failure_of(GUARD, failures)
-    if absent is None or failure is None:
+    if absent is None or failure is None or not failure.is_recent:
         return absent
     return replace(
         absent,

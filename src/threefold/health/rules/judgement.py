@@ -167,7 +167,9 @@ def judge(core: Core, around: Surroundings) -> Health:
     commits = _with_erased_stores(commits, around.erased, core)
 
     # The findings of the checks and the sites, unless the settings accept them.
-    no_guard = with_guards_failure(missing_guard(core.commits, around.setup), core.failures)
+    no_guard = missing_guard(core.commits, around.setup)
+    if not core.commits.guard:
+        no_guard = with_guards_failure(no_guard, core.failures)
     findings = [*around.faults, *filter(None, [no_guard])]
     of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
     accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
@@ -340,17 +342,22 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
     may_wait = core.commits.problems is None and core.commits.is_login_refused and is_absent and around.copy is None
     if not (waits_for_us or may_wait or _has_lost_leader(core)):
         return concluded
-    if core.commits.is_guard_unable:
-        return replace(concluded, way_out=way_out_by_sql(core.commits.manager))
+    by_hand = way_out_by_sql(core.commits.manager) if core.commits.is_guard_unable else setup.way_out
     if setup.limit_s is None or core.commits.guard != GUARD_SESSION:
-        return replace(concluded, way_out=setup.way_out)
+        return replace(concluded, way_out=by_hand)
     by_itself = f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}"
-    return replace(concluded, way_out=Remedy.of_steps(by_itself, setup.way_out), goes_on_after_s=setup.limit_s)
+    return replace(concluded, way_out=Remedy.of_steps(by_itself, by_hand), goes_on_after_s=setup.limit_s)
 
 
 def way_out_by_sql(manager: Manager | None = None) -> str:
-    """Return the advice for waiting commits where the guard cannot act. It needs no login of Threefold's role."""
-    return Remedy("to let waiting commits return, which ends the protection: ", change_hint(manager, {NAMES: ""}))
+    """Return the advice for waiting commits where the guard cannot act. It needs no login of Threefold's role.
+
+    Without a login, neither the primary's other standbys nor its standing are known, so the advice names both risks.
+    """
+    return Remedy.of_steps(
+        Remedy("to let waiting commits return, which ends the protection: ", change_hint(manager, {NAMES: ""})),
+        "that also ends the wait for your own standbys. Never do it on a server that another one has replaced",
+    )
 
 
 def _blocks_commits(reason: Finding) -> bool:

@@ -246,7 +246,7 @@ class GuardRecorder:
             elif order.periods and not unended:
                 left = any(map(self._is_superseded, (each.key for each in order.periods)))
                 await notifier.announce(guard_faults.period_ended(caught_up=not left))
-            if order.refused_login and (failure := self._failure_of_server()):
+            if order.refused_login and not order.is_deposed and (failure := self._failure_of_server()):
                 await notifier.announce(guard_faults.locked_out(order.refused_login, failure.hint))
             elif order.refusal:
                 way_out = way_out_by_sql() if order.is_unable else self._way_out
@@ -258,7 +258,7 @@ class GuardRecorder:
     def _failure_of_server(self) -> StartFailure | None:
         """Return the error of this machine's DRaaS server. One that is still connected would confirm the commits."""
         failures = start_marks(self._settings).failures(self._clock)
-        return next((each for each in failures if each.process == APPLICATION_NAME), None)
+        return next((each for each in failures if each.process == APPLICATION_NAME and each.is_recent), None)
 
     async def _seen_in_stores(self) -> str:
         """Say what the stores show about a period's cause, or return "". The guard itself sees only the primary."""

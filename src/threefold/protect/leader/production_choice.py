@@ -15,7 +15,7 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.components import Components, active_site_reader, open_parts, open_unchecked, primary_of
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
 from threefold.protect.leader.continuity import other_system
-from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.primary.active_site import RESERVE_SESSION, PrimaryAddress
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.primary_judgement import (
     SESSION,
@@ -175,12 +175,14 @@ def _refusal(action: str, reason: Finding) -> Refused:
     return Refused(f"cannot {action}: {reason.text}", hint=reason.remedy)
 
 
-async def judge_active_primary(parts: Components) -> Judgement | None:
+async def judge_active_primary(parts: Components, *, displaces: str = "") -> Judgement | None:
     """Judge the primary of the active site. Returns None if its standing is unknown."""
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             primary = (await active_site_reader(parts)()).primary
-            return await judge_primary(primary, parts.stores, parts.keyring, parts.clock) if primary else None
+            if not primary:
+                return None
+            return await judge_primary(primary, parts.stores, parts.keyring, parts.clock, displaces=displaces)
     except ThreefoldError as error:
         return await judge_despite(error, parts)
     except TimeoutError:
@@ -194,7 +196,8 @@ async def require_production(parts: Components, action: str) -> Judgement | None
     It gets None instead of the judgement.
     Raises Refused, or Unavailable while production seems to run on another server.
     """
-    judgement = await judge_active_primary(parts)
+    # The guard's reserve must not keep this check from its WAL sender.
+    judgement = await judge_active_primary(parts, displaces=RESERVE_SESSION)
     if judgement is not None:
         standing, leader = judgement.standing, judgement.leader
     elif role := guard_files(parts.settings).role():

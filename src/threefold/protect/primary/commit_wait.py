@@ -189,7 +189,7 @@ def _in_recovery(manager: Manager | None) -> Finding:
         Effect.BLOCKED,
         "the server at the primary's address is in recovery: it takes no writes",
         advice,
-        blocks_commits=manager is None,  # in a cluster, the application has probably found the promoted node
+        blocks_commits=False,  # the application may have found a promoted server
         traits=(Trait.FOREIGN_WAIT,),
     )
 

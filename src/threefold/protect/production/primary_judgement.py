@@ -74,10 +74,15 @@ class Judgement:
 
 
 async def judge_primary(
-    primary: PrimaryAddress, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock
+    primary: PrimaryAddress, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, displaces: str = ""
 ) -> Judgement:
-    """Find out the standing of the server at this address. Raises ThreefoldError if that is unknown."""
-    connecting = ReplicationLink.connect(primary.dsn, application_name=SESSION, connect_timeout_s=_TIMEOUT_S)
+    """Find out the standing of the server at this address. Raises ThreefoldError if that is unknown.
+
+    ``displaces`` is that of `ReplicationLink.connect`.
+    """
+    connecting = ReplicationLink.connect(
+        primary.dsn, application_name=SESSION, connect_timeout_s=_TIMEOUT_S, displaces=displaces
+    )
     async with await connecting as link:
         # The beacon is read first: the chain then has every succession that the beacon's epoch has stored.
         leader, is_certain = await find_leader(stores, keyring)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+_RECENT_S: Final = 600.0
 GUARD: Final = "guard"  # the other servers go by their standby names
 
 
@@ -16,3 +17,8 @@ class StartFailure:
     message: str
     hint: str
     age_s: float
+
+    @property
+    def is_recent(self) -> bool:
+        """Return whether the error is likely to apply still. An old one may be of a start that nobody repeated."""
+        return self.age_s <= _RECENT_S

@@ -2,7 +2,7 @@
 
 Each record keeps the keys and texts that released builds read. The facts go beside them, under the key "facts". A
 record without that key is from an earlier release, or was rewritten by one. Only then are the texts searched, in
-`with_facts_of_text`.
+`with_facts_of_text`. That also reads the cause of a guard's period, in which earlier releases refuse a new field.
 """
 
 from __future__ import annotations

@@ -128,6 +128,10 @@ class Section(BaseModel):
         frozen=True, extra="forbid", defer_build=True
     )  # few sections need a validator of their own
 
+    def __repr_name__(self) -> str:
+        """Return the name that the repr had in earlier releases, whose processes publish its digest (in_use.py)."""
+        return type(self).__name__.removesuffix("Section")
+
     @field_validator("*", mode="before")
     @classmethod
     def _plain_choice(cls, value: object, info: ValidationInfo) -> object:

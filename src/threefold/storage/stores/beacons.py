@@ -41,7 +41,8 @@ class Certainty(Enum):
     USUAL = auto()
     # For the signs of life of a process. One intact copy is enough, because its reader watches whether it changes.
     ONE_COPY = auto()
-    # For the record of lost data. It must be readable when the stores are damaged, and from a single store.
+    # For the records of lost data and of mass changes. They must be readable when the stores are damaged, and from a
+    # single store.
     ANY_ANSWERS = auto()
     # For a writer that asks only some of the stores, and can wait: nothing else counts.
     INTACT_ONLY = auto()

@@ -17,7 +17,7 @@ from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.protect.reports.leader_beacon import check_key_file
-from threefold.storage.stores.beacons import Beacon
+from threefold.storage.stores.beacons import Beacon, Certainty
 from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/alerts"
@@ -69,7 +69,12 @@ class WatchState:
 
 
 _BEACON: Final[Beacon[WatchState]] = Beacon(
-    KEY, DocumentFormat("alerts", compressed=True), reader_of(WatchState), order=attrgetter("beat"), timeout_s=5.0
+    KEY,
+    DocumentFormat("alerts", compressed=True),
+    reader_of(WatchState),
+    order=attrgetter("beat"),
+    certainty=Certainty.ANY_ANSWERS,
+    timeout_s=5.0,
 )
 
 

@@ -26,6 +26,7 @@ from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys, all_excluded, withheld
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.sites.files_site_rule import why_idle
 from threefold.settings.file_paths import path_at
 from threefold.settings.no_credentials import key_variables
@@ -91,7 +92,10 @@ async def _unless_held(where: Where, parts: Components, sets: Sequence[Protected
     paths = {hold_file(settings.folder, settings.system.name, each.name): Path(each.location) for each in sets}
     if dsn is None or not any(map(os.path.lexists, paths)):
         return dsn
-    async with await ReplicationLink.connect(dsn, application_name="threefold hold", clock=parts.clock) as link:
+    connecting = ReplicationLink.connect(
+        dsn, application_name="threefold hold", clock=parts.clock, displaces=RESERVE_SESSION
+    )
+    async with await connecting as link:
         timeline = (await link.identify()).timeline
     refusals = []
     for file, path in paths.items():
