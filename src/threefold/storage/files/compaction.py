@@ -292,18 +292,22 @@ async def _has_new_branch(catalogue: Catalogue) -> bool:
     return False
 
 
-async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: None) -> dict[str, int]:
+async def needed(
+    stores: SetStores, on_lost: Callable[[str], None] = lambda _: None, *, follows: bool = True
+) -> dict[str, int]:
     """Return the objects that a recovery of the set reads: the size of each by key, or 0 where that is unknown.
 
     Only the newest manifest without its pieces, and the headers of the journal since, are read. ``on_lost`` gets the
-    key of each entry that no store has intact. Raises Unavailable or Damaged.
+    key of each entry that no store has intact. ``follows`` is that of `read_journal`. Raises Unavailable or Damaged.
     """
     number, manifest = await newer_manifest(stores, 0) or (0, SetManifest(set_objects.JournalSummary(), (), (), ()))
     found: dict[str, int] = {}
     if number:
         found[set_keys.numbered(set_keys.MANIFESTS, stores.name, number)] = 0
     containers = list(manifest.containers)
-    async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
+    async for each in read_journal(
+        stores, manifest.summary.run, manifest.summary.count, thorough=True, follows=follows
+    ):
         key = set_keys.slot_key(stores.name, each.run, each.slot)
         found[key] = 0
         if each.entry is None:

@@ -9,7 +9,8 @@ entry: a confirmed entry is on two stores, as are all before it, and any two sto
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from threefold.kernel.errors import Damaged, UnknownMasterKey
@@ -20,6 +21,7 @@ from threefold.storage.files.set_stores import SetStores
 
 WINDOW: Final = 8  # a writer sends a slot only when the one this far before it is on two stores
 _PARALLEL: Final = 16
+_LONG_RUN: Final = 256  # slots; far more than can be unsettled at a time
 
 
 class JournalSlot(NamedTuple):
@@ -44,11 +46,16 @@ async def copies_of(stores: SetStores, run: int, slot: int, wanted: int = 1) -> 
     return [each for each in found if isinstance(each, JournalEntry)]
 
 
-async def read_journal(stores: SetStores, run: int, count: int, *, thorough: bool) -> AsyncIterator[JournalSlot]:
+async def read_journal(
+    stores: SetStores, run: int, count: int, *, thorough: bool, follows: bool = True
+) -> AsyncIterator[JournalSlot]:
     """Yield the slots of the journal that count, in order, beginning after the first ``count`` slots of ``run``.
 
     With ``thorough``, the reader also looks for entries beyond a lost one at the end. Without it, RewoundError is
     raised if a newer run counts fewer than ``count`` slots of ``run``. Also raises Unavailable or Damaged.
+
+    A busy agent can append faster than this reads. Without ``follows``, the reader therefore leaves out what is
+    appended while it reads a long run.
     """
     spans = await _spans(stores, run)
     counted = spans.get(run, 0)
@@ -56,10 +63,17 @@ async def read_journal(stores: SetStores, run: int, count: int, *, thorough: boo
         raise RewoundError
     for number, end in sorted(spans.items()):
         first = count if number == run else 0
+        long_at = first + _LONG_RUN if end is None and not follows else None
+        last = None
         while True:
-            async for each in _read_slots(stores, number, first, end):
-                first = each.slot + 1
-                yield each
+            async with aclosing(_read_slots(stores, number, first, end)) as slots:
+                async for each in slots:
+                    first = each.slot + 1
+                    yield each
+                    if first == long_at:
+                        last = await _known_end(stores, number, first) + _LONG_RUN
+                    if first == last:
+                        return
             if end is not None or not thorough:
                 break
             # The run seems to end here, but all stores may have lost this slot.
@@ -94,7 +108,7 @@ async def _spans(stores: SetStores, first: int) -> dict[int, int | None]:
     return spans | {run: end} if run == first > 0 else spans
 
 
-async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) -> AsyncIterator[JournalSlot]:
+async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) -> AsyncGenerator[JournalSlot, None]:
     """Yield the slots of a run from ``first`` to before ``end``, reading several at a time.
 
     If ``end`` is None, the slots end before the first one that is empty or sealed. A damaged slot is yielded as lost.
