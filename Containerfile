@@ -33,7 +33,7 @@ COPY hatch_build.py ./
 COPY src/threefold/kernel/errors.py src/threefold/kernel/lsn.py src/threefold/kernel/postgres_versions.py \
     src/threefold/kernel/
 COPY src/threefold/kernel/output/__init__.py src/threefold/kernel/output/finding.py \
-    src/threefold/kernel/output/plain_terms.py src/threefold/kernel/output/remedy.py src/threefold/kernel/output/
+    src/threefold/kernel/output/remedy.py src/threefold/kernel/output/
 COPY src/threefold/postgres/wal src/threefold/postgres/wal
 RUN touch src/threefold/__init__.py src/threefold/kernel/__init__.py src/threefold/postgres/__init__.py \
     && /opt/threefold/bin/python hatch_build.py

@@ -1,6 +1,7 @@
 """The error classes. Each class stands for a different reaction of the caller. Pure.
 
 A message is a lower-case sentence without a full stop. The hint says what to do. Neither may contain a secret.
+`status` and `up` quote messages as they are, so a server's messages use words that a newcomer knows.
 Exit codes (docs/reference/cli.md): 0 done, 1 failed, 2 usage, 3 refused for safety, 4 fenced.
 """
 
@@ -9,7 +10,6 @@ from __future__ import annotations
 from typing import Any, ClassVar
 
 from threefold.kernel.output.finding import Finding, Origin, Severity
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, FreeText, Remedy
 
 
@@ -18,7 +18,7 @@ class ThreefoldError(Exception):
 
     ``message`` says what happened, and ``hint`` what to do. A finding that is made from the error takes the hint as its
     remedy, so give the commands in it as data where you can (output/remedy.py). ``origin`` is the part that has failed,
-    if the error shows that.
+    if the error shows that. ``option`` is the option that the hint proposes, for a caller whose command lacks it.
 
     ``kind`` is the error's name in JSON output, which never changes. A class that was renamed states its first name:
     ``class NotFound(ThreefoldError, kind="NotThere")``.
@@ -31,23 +31,21 @@ class ThreefoldError(Exception):
         super().__init_subclass__()
         cls.kind = kind or cls.__name__
 
-    def __init__(self, message: str, *, hint: str = "", origin: Origin | None = None) -> None:
+    def __init__(self, message: str, *, hint: str = "", origin: Origin | None = None, option: str = "") -> None:
         super().__init__(message)
         self.message = message
         self.hint: str = hint if isinstance(hint, Command | Remedy) else FreeText(hint)
         self.origin = origin
+        self.option = option
 
     def as_finding(self, finding_id: str, severity: Severity, *, subject: str = "") -> Finding:
         """Report the error as a finding, which keeps its remedy and its origin."""
-        return Finding(
-            finding_id,
-            severity,
-            self.message,
-            self.hint,
-            subject=subject,
-            origin=self.origin,
-            plain_cause=plain_terms(self.message),
-        )
+        return Finding(finding_id, severity, self.message, self.hint, subject=subject, origin=self.origin)
+
+    def for_log(self) -> dict[str, Any]:
+        """Return the fields with which a log line reports the error."""
+        further = {"hint": str(self.hint), "origin": self.origin and self.origin.value}
+        return {"reason": self.message} | {name: value for name, value in further.items() if value}
 
     def facts(self) -> dict[str, Any]:
         """Return the further fields that this kind of error has in JSON output."""
@@ -58,6 +56,18 @@ class BadInput(ThreefoldError):
     """Invalid input: the caller has to correct it."""
 
     exit_code: ClassVar[int] = 2
+
+
+class InvalidOption(BadInput, kind="BadInput"):
+    """An option has an invalid value. A dialogue that has asked for the value shows only the ``reason``."""
+
+    def __init__(self, option: str, reason: str, *, hint: str = "") -> None:
+        super().__init__(f"invalid {option}: {reason}", hint=hint)
+        self.reason = reason
+
+
+class NoSettings(BadInput, kind="BadInput"):
+    """There is no threefold.toml where the command has looked."""
 
 
 class Refused(ThreefoldError):
@@ -74,6 +84,13 @@ class Fenced(ThreefoldError):
 
 class Unavailable(ThreefoldError):
     """Too few stores, or no primary, answered, so the result is unknown. A later retry may succeed."""
+
+
+class TooFewStores(Unavailable, kind="Unavailable"):
+    """The result is unknown, because too few stores answer."""
+
+    def __init__(self, message: str = "too few stores answer", *, hint: str = "") -> None:
+        super().__init__(message, hint=hint or Command("store status"), origin=Origin.STORES)
 
 
 class Damaged(ThreefoldError):

@@ -131,7 +131,10 @@ def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa:
 
 
 def one_line(text: str) -> str:
-    """Return libpq's message on one line, without its prefixes such as "connection failed: "."""
+    """Return libpq's message on one line, without its prefixes such as "connection failed: ".
+
+    libpq's own hint is left out, because the error gets a better one.
+    """
     lines = (line.strip() for line in text.splitlines())
-    joined = "; ".join(line for line in lines if line)
+    joined = "; ".join(line for line in lines if line and not line.startswith("Is the server running"))
     return re.sub(r"^(connection failed: |connection is bad: )+", "", joined) or "the connection was closed"

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel import local_files
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, NoSettings
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.sections import IF_LOST
@@ -42,7 +42,7 @@ class Home(HomeFolder):
         config = folder / local_files.SETTINGS
         if not config.exists():
             hint = f"create one: threefold init {folder}; {IF_LOST}"
-            raise BadInput(f"there is no threefold.toml in {folder}", hint=hint)
+            raise NoSettings(f"there is no threefold.toml in {folder}", hint=hint)
         home = cls(folder.resolve(), load(config))
         names = [store.name for store in home.local_stores]
         if new_store is not None and new_store not in names:

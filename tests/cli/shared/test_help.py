@@ -32,7 +32,7 @@ _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "
 _LIGHT = re.compile(
     r"threefold\.(kernel(\.(errors|report|version|installation|local_files|store_kinds))?"
     r"|kernel\.network(\.loopback)?|kernel\.protocols(\.phone_address)?|health(\.alerts(\.channel_kinds)?)?"
-    r"|kernel\.output(\.(finding|hints|plain_terms|remedy|user_shell))?|kernel\.process(\.process_image)?"
+    r"|kernel\.output(\.(finding|hints|remedy|user_shell))?|kernel\.process(\.process_image)?"
     r"|cli(\.\w+(\.options)?|\.shared\.(channel_options|find_settings|help|invocation|log_mode|past_folder|settings_options))?)"
     r"|threefold\.(former_names|features(\.crm_plugin)?)|threefold_crm(\.plugin|\.commands(\.\w+(\.options)?)?)?"
 )

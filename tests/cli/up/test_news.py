@@ -72,7 +72,7 @@ def test_neither_a_set_up_nor_a_single_observation_is_news(up):
 
 def test_an_outage_is_told_when_it_begins_gets_worse_and_ends(up):
     up.after(status_of())
-    up.log("commits wait: too few stores answer", level="error", reason="S1: away")
+    up.log("commits wait: too few stores answer", level="error", reason="S1: away", origin="stores")
     begins, _hint = up.after(status_of(silent=ALL)).splitlines()
     assert begins.endswith("nobody can save: the stores S1, S2 and S3 are unavailable")
     assert up.after(status_of(silent=ALL, commits=GOING_ON)).endswith("work goes on unprotected\n")
@@ -107,7 +107,7 @@ def test_any_other_fault_is_told_once_with_its_reason_and_hint(up):
 
 
 def test_what_keeps_the_protection_from_starting_is_told(up):
-    up.log("waiting for the primary", level="warning", reason="too many clients")
+    up.log("waiting for the primary", level="warning", reason="too many clients", origin="database")
     assert "too many clients" in up.said()
 
 
@@ -125,6 +125,6 @@ def test_every_line_is_in_the_log_and_is_printed_on_request(up, tmp_path, monkey
 
 
 def test_a_slow_start_and_a_known_warning_with_another_command_are_no_news(up):
-    up.log("waiting", level="warning", reason="no DRaaS server protects this primary")
+    up.log("waiting", level="warning", reason="Threefold does not protect this primary", origin="service")
     up.log("a risky setting. To change it: sudo threefold init dr", level="warning")
     assert up.said() == ""

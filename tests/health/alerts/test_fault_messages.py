@@ -78,7 +78,7 @@ async def test_a_waiting_server_and_a_system_that_cannot_start_are_not_ready() -
             await answers(first, "/metrics", 200, 'threefold_protected{system="typo"} 0')
 
             second = start(here, "protect", "--wait")
-            await answers(second, "/readyz", 503, "waiting: another DRaaS server leads")
+            await answers(second, "/readyz", 503, "waiting: another Threefold service leads")
             assert "commit_wait" not in await answers(second, "/metrics", 200, 'threefold_leader{system="crm"} 0')
             expected = {("shop", "protection"), ("crm", "snapshot")}
             await until(

@@ -83,7 +83,7 @@ async def test_a_clone_changes_nothing_of_production_until_a_person_chooses_it()
         clone.run("guard")
         await clone.primary.sql("INSERT INTO uploads SELECT generate_series(1, 9999)")  # its guard confirms this
         await _is_not_led(protect, "a clone has taken the log")
-        await agent.wait_for_output("no DRaaS server protects this primary")
+        await agent.wait_for_output("Threefold does not protect this primary")
         await until(lambda: any("not-production" in each["fault"] for each in system.hook.accepted), "alert")
         assert [(await clone.refused(verb))["exit_code"] for verb in ("snapshot", "prune")] == [3, 3]
         assert "would act on production" in (await clone.refused("upgrade", "begin"))["error"]

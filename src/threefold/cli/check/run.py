@@ -18,7 +18,7 @@ from threefold.cli.shared.output import Finished, remedy_for_user
 from threefold.features.registered import FEATURES
 from threefold.health.checks import store_files
 from threefold.health.checks.on_request import Checked, run_all, verdict
-from threefold.health.checks.subjects import OF_A_SWITCH
+from threefold.health.checks.subjects import ANSWERS, OF_A_SWITCH
 from threefold.health.requirements.applications import NO_FILES
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import Setup
@@ -160,10 +160,10 @@ def _follows(finding: Finding, shown: Sequence[Finding]) -> bool:
     errors_of_primary = {each.plain.cause for each in failed if each.origin is Origin.DATABASE}
     if (finding.plain_failure or finding.plain.cause) in errors_of_primary:
         return True
-    silent_stores = sum(each.subject.endswith(": answers") for each in failed)
+    silent_stores = sum(each.subject.endswith(ANSWERS) for each in failed)
     return finding.kind.endswith("-unchecked") and silent_stores >= QUORUM
 
 
 def _in_plain_words(finding: Finding) -> Finding:
-    subject = _PLAIN_SUBJECTS.get(finding.subject, finding.subject.removesuffix(": answers"))
+    subject = _PLAIN_SUBJECTS.get(finding.subject, finding.subject.removesuffix(ANSWERS))
     return replace(finding.plain, subject=subject)

@@ -17,7 +17,7 @@ from threefold.host.up.shutdown import servers, stop, stop_copies, stop_up
 from threefold.host.up.up_lock import is_free, read_holder
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, NoSettings, ThreefoldError
 from threefold.settings.sections import IF_LOST
 
 
@@ -25,7 +25,7 @@ def down(given: DownOptions) -> None:
     output = given.output
     home = given.folder.resolve()
     if not (home / local_files.SETTINGS).exists() and not (home / local_files.RUN).is_dir():
-        raise BadInput(
+        raise NoSettings(
             f"there is no threefold.toml in {given.folder}", hint=f"name the folder: threefold down DIR; {IF_LOST}"
         )
     for option, is_given in {"admin": given.admin, "drop-slot": given.drop_slot, "drop-role": given.drop_role}.items():

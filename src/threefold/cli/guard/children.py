@@ -26,7 +26,7 @@ def print_plan(config: Path) -> None:
     try:
         os.write(1, plan_of(load(config), config).encode())
     except ThreefoldError as error:
-        log_event("the guard keeps its settings", level="error", reason=error.message, hint=error.hint)
+        log_event("the guard keeps its settings", level="error", **error.for_log())
 
 
 async def record() -> None:

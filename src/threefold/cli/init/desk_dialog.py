@@ -32,7 +32,7 @@ from threefold.host.init.key_reach import other_system
 from threefold.host.init.unattended_choices import Unattended, completed, from_options
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.errors import BadInput, InvalidOption, Refused
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.words import sentence, together
@@ -123,8 +123,8 @@ def _asked(name: str, dialogue: Dialogue) -> str:
         values = {"company": {"name": answer}, "smtp_server": {"smtp_server": _with_port(answer)}}
         try:
             _validate(CrmMailSection, {"address": "any@example.com"} | values.get(name, {"address": answer}))
-        except BadInput as error:
-            dialogue.say(error.message.partition(": ")[2])
+        except InvalidOption as error:
+            dialogue.say(error.reason)
         else:
             if answer:
                 return answer
@@ -180,7 +180,7 @@ def _validate(section: type[Section], table: Tables) -> None:
         problem = error.errors(include_url=False, include_input=False)[0]
         key = str(problem["loc"][0]) if problem["loc"] else "desk"
         reason = problem["msg"].removeprefix("Value error, ").removesuffix(", and several as a list")
-        raise BadInput(f"invalid {_option(_OPTION_OF_KEY.get(key, key))}: {reason}") from None
+        raise InvalidOption(_option(_OPTION_OF_KEY.get(key, key)), reason) from None
 
 
 def _require_stores(trial: Trial) -> None:

@@ -51,7 +51,7 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
                 await watch_log(_setup(parts, given), health)
         except Unavailable as error:
-            log_event("cannot check for mass changes", level="warning", reason=error.message, hint=error.hint)
+            log_event("cannot check for mass changes", level="warning", **error.for_log())
             await SystemClock().sleep(settings.alerts.interval.total_seconds())
         with suppress(BadInput):  # the file may be in an editor
             settings = load(given.config)

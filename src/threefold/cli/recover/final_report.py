@@ -136,8 +136,8 @@ def _copy_lines(done: RecoveryResult) -> list[str]:
         return []
     see_above = ", as listed above" if done.connections.disabled else ""
     lines = [f"It is an isolated copy: its subscriptions, jobs and archiving are disabled{see_above}."]
-    if not decision.reason.startswith("--"):
-        reason = escape(decision.reason.replace("its leader", "the old site"))
+    if not decision.by_option:
+        reason = escape(decision.reason)
         lines.append(f"That is because {reason}. With --production, a recovery takes the old server's place.")
     if done.server:
         lines.append(f"To stop it:  kill -INT $(head -1 {shlex.quote(str(done.into / 'postmaster.pid'))})")

@@ -35,7 +35,7 @@ from threefold.host.systemd.units import Runtime, Service
 from threefold.host.up.file_agents import agent_names, local_agents
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.errors import BadInput, NoSettings, Refused, ThreefoldError
 from threefold.kernel.installation import lasting_python, systemd_runs
 from threefold.settings.console_folder import STATE_DIR
 from threefold.settings.home import Home, admin_option
@@ -56,7 +56,7 @@ def folder_named(text: str) -> Path | str:
         linked = (name for name, file in systems.items() if file.resolve() == config.resolve())
         return next(linked, config.parent.resolve())
     if "/" in text or os.path.isdir(text):  # noqa: PTH112 - `Path.is_dir` raises PermissionError
-        raise BadInput(
+        raise NoSettings(
             f"there is no {local_files.SETTINGS} in {text}",
             hint=f"name the folder that `threefold init` has created; {IF_LOST}",
         )

@@ -14,6 +14,7 @@ from functools import partial
 from getpass import getpass, getuser
 from pathlib import Path
 from typing import Any, TypeVar
+from urllib.parse import urlsplit
 
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
 from threefold.cli.shared.output import STARTER, Output
@@ -23,6 +24,7 @@ from threefold.kernel.crypto.shares import RestoredSecret
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.event_loop import EventLoop
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.process import log_format
 from threefold.settings.no_credentials import credential_warnings
 from threefold.settings.sections.sections import Settings, load_without_invalid
@@ -72,13 +74,16 @@ def naming_stopped_stores(found: Settings) -> Iterator[None]:
     try:
         yield
     except Unavailable as error:
+        from threefold.host.up.supervised_child import accepts_connections  # noqa: PLC0415
         from threefold.host.up.up_lock import is_free  # noqa: PLC0415
         from threefold.settings.deployment_reader import deployment_of  # noqa: PLC0415
         from threefold.settings.home import Home  # noqa: PLC0415 - a slow import
 
         home = Home(found.folder, found)
-        unreachable = any(f"{store.name} cannot be reached" in error.message for store in home.local_stores)
-        if unreachable and not home.owns_primary and is_free(home.folder):
+        if error.origin is Origin.DATABASE or home.owns_primary or not is_free(home.folder):
+            raise
+        addresses = [urlsplit(store.endpoint).netloc for store in home.local_stores]
+        if not all(accepts_connections(str(each))() for each in addresses):
             folder = shlex.quote(str(home.folder))
             if deployment_of(found).services_replace_up:
                 start = f"start their services: threefold service install {folder}"

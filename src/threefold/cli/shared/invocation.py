@@ -15,8 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.cli.shared.find_settings import find_settings
-from threefold.kernel import local_files
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, NoSettings, ThreefoldError
 from threefold.kernel.installation import in_image, manual_folder
 from threefold.kernel.output.hints import Shell, spelled
 from threefold.kernel.output.remedy import FreeText
@@ -96,9 +95,7 @@ def with_sudo_hint(error: ThreefoldError, arguments: Sequence[str]) -> Threefold
         return error
     if (denied := _denied_path(error)) and _is_foreign(denied):
         error.hint = _as_root(arguments)
-    elif re.search(rf"{local_files.SETTINGS} not found|\bno {local_files.SETTINGS}", error.message) and (
-        closed := _closed_folder(arguments)
-    ):
+    elif isinstance(error, NoSettings) and (closed := _closed_folder(arguments)):
         error.message += f", and this user may not look into {closed}"
         error.hint = f"if the settings are there, {_as_root(arguments)}\notherwise {error.hint}"
     return error

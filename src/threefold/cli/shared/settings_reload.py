@@ -58,8 +58,7 @@ class SettingsReload:
             "cannot use the changed settings: the previous ones stay in use",
             level="error",
             file=str(self._path),
-            reason=error.message,
-            hint=error.hint,
+            **error.for_log(),
         )
 
     def _digest(self) -> bytes:

@@ -27,7 +27,6 @@ from threefold.health.status.system_status import ProtectionStatus, SystemStatus
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.output.notes import Doubt, StoreAway
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, Remedy, steps_of
 from threefold.kernel.output.words import exact_duration, moment, sentence
 from threefold.postgres.host_choice import HostRole
@@ -84,7 +83,7 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
     lines: list[RenderableType] = [escape(loss_sentence(whole, _doubts(whole, notes)))]
     lines += [] if recovery_would_fail(status) else _time_lines(whole.outlook)
     lines += gap_lines(_in_plain_words(status))
-    lines += [escape(plain_terms(each)) for each in dict.fromkeys(notes) if not _is_said(each, status)]
+    lines += [escape(each) for each in dict.fromkeys(notes) if not _is_said(each, status)]
     is_erased = any(each.id == ERASED for each in status.assessment.reasons)
     scope = LineScope(
         is_brief=True,
@@ -119,7 +118,7 @@ def _doubts(whole: SystemStatus, notes: Sequence[str]) -> list[str]:
     """List the stores' own reasons why commits may be missing, also for a caller that has kept no notes."""
     extent = None if isinstance(whole.points, ThreefoldError) else whole.points.extent
     every = [*notes, *(extent.notes if extent else ())]
-    return list(dict.fromkeys(plain_terms(each.reason or each) for each in every if isinstance(each, Doubt)))
+    return list(dict.fromkeys(each.reason or each for each in every if isinstance(each, Doubt)))
 
 
 def _headline(status: ProtectionStatus, cause: str, since: str) -> str:
@@ -170,7 +169,7 @@ def _store_reasons(event: Event, status: ProtectionStatus) -> list[str]:
         return []
     failed = [each for each in status.stores if not each.counts and says_more(each.name, each.reason)]
     errors = (each.reason if each.name in each.reason else f"{each.name}: {each.reason}" for each in failed)
-    return [f"  {escape(plain_terms(each))}" for each in errors]
+    return [f"  {escape(each)}" for each in errors]
 
 
 def plain_way_out(assessment: Assessment) -> str:

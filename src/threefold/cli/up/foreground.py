@@ -37,7 +37,6 @@ from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
@@ -156,7 +155,7 @@ class UpTerminal:
         if self._output.shows_details:
             self._output.note(text)
         elif self._output.is_news(text):
-            self._output.note(plain_terms(str(text)))
+            self._output.note(str(text))
 
     def add_findings(self, findings: Sequence[Mapping[str, Any]], *, refuses: bool) -> None:
         self._findings.add(findings, refuses=refuses)

@@ -13,23 +13,13 @@ from typing import Final
 
 from threefold.health.rules.protection import says_more
 from threefold.kernel.output import state_events
-from threefold.kernel.output.plain_terms import plain_terms
+from threefold.kernel.output.finding import Origin
 
 _RECORD: Final = re.compile(r"(?P<time>\S+) \[(?P<level>\w+)\] (?P<event>.*?)(?P<fields>(?: \w+=.*)?)")
 _FIELD: Final = re.compile(r""" (\w+)=('(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|\S*)""")
 _SUBJECTS: Final = ("store", "set", "to", "key", "file")
 _REASONS: Final = ("what", "reason", "why", "error", "changes")
-# `up` says these itself, in its steps and in its report.
-_OF_THE_START: Final = re.compile(
-    r"\] (commits do not wait for the stores yet|this primary is not protected)( \w+=|$)"
-    r"|\] waiting .*no DRaaS server protects this primary"
-)
-# Each server reports an outage in its own way. Once the protection has worked, a state event names the cause instead.
-_OF_AN_OUTAGE: Final = re.compile(
-    r"\[warning\] (waiting|trying again|beginning the next epoch)"
-    r"|\] (commits no longer wait|commits wait: too few|unknown whether commits wait)"
-    r"| reason=.*(too few stores answer|\d of \d must|cannot connect to the primary)"
-)
+_OF_THE_START: Final = (Origin.SETTING, Origin.SERVICE)  # `up` says these itself, in its steps and in its report
 _REPEAT_AFTER_S: Final = 3600.0
 
 
@@ -63,8 +53,12 @@ class News:
         ends_process = "exit_code" in fields  # the supervisor reports that
         if record["level"] in {"debug", "info"} or ends_process:
             return None
-        said_otherwise = _OF_AN_OUTAGE if self._has_worked else _OF_THE_START
-        return None if said_otherwise.search(line) else self._once(event, fields, now)
+        if self._has_worked:
+            # Each server reports an outage in its own way. A state event names the cause instead.
+            is_said_otherwise = "origin" in fields
+        else:
+            is_said_otherwise = fields.get("origin") in _OF_THE_START or event == state_events.NOT_PRODUCTION
+        return None if is_said_otherwise else self._once(event, fields, now)
 
     def _change_of_state(self, event: str, fields: dict[str, str]) -> NewsLine | None:
         """Word a state event. That the protection works is news only after an outage."""
@@ -72,7 +66,7 @@ class News:
         if event == state_events.ERASED:
             return NewsLine(f"{reason}\nhint: {fields.get('hint', '')}")
         if event == state_events.STORE_FAILED:
-            why = f" ({plain_terms(reason)})" if says_more(store, reason) else ""
+            why = f" ({reason})" if says_more(store, reason) else ""
             return NewsLine(f"store {store} is unavailable{why}")
         if event == state_events.STORE_RETURNED:
             return NewsLine(f"store {store} is available again", is_fault=False)
@@ -101,7 +95,7 @@ class News:
         if is_known or text in self._said_at:
             return None
         self._said_at[text] = now
-        return NewsLine(plain_terms(text))
+        return NewsLine(text)
 
 
 def _first_sentence(warning: str) -> str:

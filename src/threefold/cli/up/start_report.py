@@ -19,6 +19,7 @@ from threefold.cli.shared.output import Finished, Output, remedy_for_user
 from threefold.cli.status import details, summary
 from threefold.cli.up.console import ConsoleAccess
 from threefold.features.registered import FEATURES
+from threefold.health.checks.subjects import ANSWERS
 from threefold.health.checks.survival_notice import NO_LOCK
 from threefold.health.status.json_form import status_json
 from threefold.health.status.setup_list import has_connected_site
@@ -257,7 +258,7 @@ class CheckFindings:
     def add(self, findings: Sequence[Found], *, refuses: bool) -> None:
         """Take the faults that the check has found. With ``refuses``, no report follows."""
         failed = [each for each in findings if each["level"] == "failed"]
-        only_one_store = len(failed) == 1 and failed[0]["name"].endswith(": answers")
+        only_one_store = len(failed) == 1 and failed[0]["name"].endswith(ANSWERS)
         for each in findings:
             if refuses or self._output.shows_details or (each in failed and not only_one_store):
                 self._warn(each)
@@ -267,7 +268,7 @@ class CheckFindings:
     def show_rest(self, status: ProtectionStatus | None, setup: Sequence[SetupItem]) -> None:
         """Print the held findings that neither the state nor the list of things to do has."""
         ids = {each.id for each in status.assessment.reasons} if status else set()
-        names = {f"store {each.name}: answers" for each in status.stores if not each.answers} if status else set()
+        names = {f"store {each.name}{ANSWERS}" for each in status.stores if not each.answers} if status else set()
         if any(item.key == "stores" and not item.done for item in setup):
             ids.add("failure-domains")
         kinds = {DELETABLE, NO_LOCK} if any(item.key == "attack" and not item.done for item in setup) else set()

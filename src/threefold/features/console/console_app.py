@@ -146,7 +146,7 @@ async def _keep_running(console: RunningConsole, name: str, work: Callable[[], C
         try:
             return await work()
         except ThreefoldError as error:
-            log_event(f"{name} failed, and starts again", level="warning", reason=error.message, hint=error.hint)
+            log_event(f"{name} failed, and starts again", level="warning", **error.for_log())
         except Exception as error:  # noqa: BLE001 - the pages must stay
             log_event(f"{name} failed, and starts again", level="error", reason=first_line(error), exc_info=True)
         await console.clock.sleep(pause)

@@ -70,11 +70,14 @@ class DeskClient:
         try:
             response = await http_client.send(request, timeout_s)
         except Unavailable as error:
-            hint = "for an own certificate authority, set [desk] ca_file" if "certificate" in error.message else ""
-            if "WRONG_VERSION_NUMBER" in error.message:
+            cause = error.cause if isinstance(error, http_client.NotSent) else None
+            hint = _IF_AWAY
+            if isinstance(cause, ssl.SSLCertVerificationError):
+                hint = "for an own certificate authority, set [desk] ca_file"
+            elif isinstance(cause, ssl.SSLError):
                 hint = "that port serves no TLS; give the address as `threefold up` prints it at the desk"
             message = f"cannot reach the desk at {self.url}: {error.message}"
-            raise Unavailable(message, hint=hint or _IF_AWAY) from None
+            raise Unavailable(message, hint=hint) from None
         answer = _object_in(response)
         if response.accepted and "desk" in answer:  # another program at this address may answer with 200 too
             return dict(answer["desk"])

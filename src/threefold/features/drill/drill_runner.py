@@ -160,7 +160,7 @@ class DrillRunner:
 
 
 def _failure(step: str, error: BaseException) -> DrillFailure:
-    if isinstance(error, ThreefoldError) and "--set" in error.hint:  # an option of `threefold recover`
+    if isinstance(error, ThreefoldError) and error.option == "--set":  # an option of `threefold recover`
         return DrillFailure(step, error.message, _NO_START)
     if isinstance(error, ThreefoldError):
         return DrillFailure(step, error.message, error.hint)

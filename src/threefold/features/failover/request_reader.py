@@ -25,7 +25,7 @@ from threefold.features.failover.switching.switch_request import (
 from threefold.features.standby.standby_rules import choose_action
 from threefold.features.standby.warm_standby import inspect_folder
 from threefold.health.requirements.nodes import managed_nodes
-from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import Refused, ThreefoldError, TooFewStores, Unavailable
 from threefold.kernel.output.words import duration
 from threefold.postgres.hosts import has_several
 from threefold.protect.components import Components, conninfo_of, site_of
@@ -172,7 +172,7 @@ async def _with_proof_of_health(parts: Components, request: SwitchRequest) -> Sw
 
 async def _with_guard(request: SwitchRequest, declared: Declared) -> SwitchRequest:
     if not declared.complete:
-        raise Unavailable("too few stores answer to know whether commits would be lost", hint="threefold store status")
+        raise TooFewStores("too few stores answer to know whether commits would be lost")
     leader = request.leader
     found = await declared.sentences(leader.system_identifier, leader.timeline) if leader else {}
     periods = tuple(text for key, text in found.items() if key.startswith(PERIODS))

@@ -69,7 +69,7 @@ def application(source: LogSource, token: str, report: Report) -> ASGIApp:
     async def failed(request: Request, error: Exception) -> Response:
         """Report a request that has raised a ThreefoldError, and answer with that error."""
         assert isinstance(error, ThreefoldError)  # noqa: S101 - it is registered for this class
-        report("a catch-up request failed", level="warning", route=request.url.path, reason=error.message)
+        report("a catch-up request failed", level="warning", route=request.url.path, **error.for_log())
         return _error(error)
 
     routes = [

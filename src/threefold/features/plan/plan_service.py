@@ -216,7 +216,7 @@ class PlanService:
             if isinstance(error, StoreReplacedError):
                 self.replaced.set()
             if error.message != logged:
-                self.site.deps.report(f"cannot {task}", level="warning", reason=error.message, hint=error.hint)
+                self.site.deps.report(f"cannot {task}", level="warning", **error.for_log())
             return error.message
         except Exception as error:  # noqa: BLE001 - the pages must stay available whatever a damaged database returns
             if type(error).__name__ != logged:

@@ -235,7 +235,7 @@ class StoredEntries:
     def _report_damage(self, id_: str, error: Damaged) -> None:
         if id_ not in self._damaged:
             self._damaged.add(id_)
-            self._report("cannot read an entry of a timeline", level="warning", reason=error.message, hint=error.hint)
+            self._report("cannot read an entry of a timeline", level="warning", **error.for_log())
 
 
 def _decode(body: bytes) -> IncidentEntry:

@@ -159,7 +159,7 @@ class FilesCopy:
         A short outage of the stores leaves the state as it is.
         """
         if self._error is None or self._error.message != error.message:
-            self._report("the copy of the files does not keep up", level="warning", reason=error.message)
+            self._report("the copy of the files does not keep up", level="warning", **error.for_log())
         self._error = error
         recent = self._updated_at is not None and self._clock.monotonic() - self._updated_at < _STALE_S
         if not (recent and isinstance(error, Unavailable)):

@@ -21,7 +21,7 @@ from threefold.features.standby.standby_rules import max_ahead_bytes, standby_ov
 from threefold.features.standby.standby_tablespaces import delete_unused, folders_for
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.errors import Refused, TooFewStores
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
@@ -180,7 +180,7 @@ async def _check_guarded_commits(deps: CopyDeps, into: Path, search: PointSearch
     """
     declared = await (await list_declarations(deps.stores, deps.keyring)).completed()
     if not declared.complete:
-        raise Unavailable("too few stores answer to know whether a guard has confirmed commits")
+        raise TooFewStores("too few stores answer to know whether a guard has confirmed commits")
     if declared.had_guard or deps.had_period:
         try:
             await check_last_commit(into, search, log, accept_loss=deps.accepts_loss)

@@ -68,8 +68,7 @@ def receivers(settings: Settings) -> dict[str, AlertReceiver]:
         try:
             return Phone(phone_address(settings.secret(address) if address.startswith(REFERENCE_PREFIXES) else address))
         except ValueError as error:
-            reason, _, hint = str(error).partition("; ")
-            raise BadInput(f"invalid [alerts] phone: {reason}", hint=hint) from None
+            raise BadInput(f"invalid [alerts] phone: {error}") from None
 
     receiver = AlertReceiver(
         send=lambda message, _: phone().send(message),

@@ -17,7 +17,6 @@ from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.check_runner import attempt
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.postgres.sql import read_only_session
 from threefold.protect.applications.acceptance import accepts, is_gap_key, quoted
 from threefold.protect.components import Components, active_site_reader, primary_of
@@ -92,7 +91,7 @@ async def _answer(check: Check, primary: asyncio.Task[PrimaryAddress]) -> Sequen
     await primary
     found = await attempt(check, _CHECK_S)
     if isinstance(found, str):
-        found = [Finding(check.name, Severity.UNKNOWN, found, plain_cause=plain_terms(found))]
+        found = [Finding(check.name, Severity.UNKNOWN, found)]
     known = [each for each in found if each.severity is not Severity.UNKNOWN]
     if unknown := [each for each in found if each.severity is Severity.UNKNOWN and each.cause]:
         overdue = replace(unknown[0], id=f"{OVERDUE}/{check.name}", consequence="", subject=check.name)

@@ -6,6 +6,7 @@ from typing import Final
 
 OF_A_STORE: Final = ("store ", "lock on ")  # how the subjects of store_requirements.py begin
 OF_A_SWITCH: Final = ("recovery site", "recovery address")  # subjects that matter only with [recovery]
+ANSWERS: Final = ": answers"  # how the subject of a store's first check ends
 
 
 def store_named_in(subject: str) -> str:

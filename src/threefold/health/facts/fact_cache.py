@@ -15,7 +15,7 @@ from typing import Any, Concatenate, Final, Generic, NoReturn, ParamSpec, Protoc
 
 from threefold.health.facts.store_access import StoreAccess
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import ThreefoldError, TooFewStores
 
 MAX_AGE_S: Final = 300.0  # an idle archiver cannot count as hanging any sooner (fact_table.py)
 _IDLE_INTERVALS: Final = 6
@@ -71,7 +71,7 @@ async def known(read: ReadFact, fact: StoredFact[T | None]) -> T:
     """Return the answer for a check. Raises Unavailable if it is unknown."""
     answer: T | None = await read(fact)
     if answer is None:
-        raise Unavailable("too few stores answer", hint="see `threefold store status`")
+        raise TooFewStores
     return answer
 
 

@@ -23,7 +23,6 @@ from threefold.kernel.output.finding import (
     Severity,
     Trait,
 )
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, ManualPage, Remedy
 from threefold.kernel.output.words import duration, exact_duration
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, UNABLE_GUARD_SESSION
@@ -150,7 +149,7 @@ def _unavailable_store(name: str, problem: str, remedy: str) -> Finding:
         remedy,
         explained_by=(Origin.STORES,),
         failed_stores=(name,),
-        plain_cause=f"store {name} is unavailable: {plain_terms(problem)}",
+        plain_cause=f"store {name} is unavailable: {problem}",
     )
 
 

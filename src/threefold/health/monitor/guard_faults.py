@@ -7,7 +7,6 @@ from typing import Final
 
 from threefold.health.rules.judgement import way_out_by_sql
 from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Origin, Severity, Trait
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.reports.stored_findings import with_facts_of_text
 
@@ -36,7 +35,7 @@ def going_on(cause: str, room: str, *, detail: str = "", origin: Origin | None =
         origin=Origin.SERVICE if period.origin is Origin.SERVICE else origin or period.origin,
         explained_by=ANY_ORIGIN,
         traits=(Trait.GOES_ON,),
-        plain_cause=period.plain.cause + plain_terms(why),
+        plain_cause=period.plain.cause + why,
         outlook=room,
     )
     risk = f". A loss of the site would lose what is saved from now on. {room}"
@@ -63,7 +62,6 @@ def unlimited(reason: str, way_out: str) -> Finding:
         way_out,
         explained_by=ANY_ORIGIN,
         blocks_commits=True,
-        plain_cause=plain_terms(reason),
     )
     return refusal.extended("commits wait without a limit: ")
 
@@ -77,7 +75,6 @@ def locked_out(refusal: str, remedy: str) -> Finding:
         Remedy.of_steps(way_out_by_sql(), remedy),
         origin=Origin.SERVICE,
         blocks_commits=True,
-        plain_cause=plain_terms(refusal),
     )
     return cause.within(after="; so commits wait without a limit, unless another machine protects them")
 

@@ -129,7 +129,7 @@ class LossWatch:
 
     def _failed(self, event: str, error: ThreefoldError) -> None:
         if error.message != self._failure:
-            self._report(event, level="warning", reason=error.message)
+            self._report(event, level="warning", **error.for_log())
         self._failure = error.message
 
 

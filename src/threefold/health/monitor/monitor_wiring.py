@@ -169,4 +169,4 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
         if alerts.faults:
             check_secrets(settings)
     except ThreefoldError as error:
-        log_event("cannot send alerts", level="error", reason=error.message, hint=error.hint)
+        log_event("cannot send alerts", level="error", **error.for_log())

@@ -17,7 +17,6 @@ from threefold.health.rules.protection import (
     about_server,
 )
 from threefold.kernel.output.finding import WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command
 from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
@@ -138,9 +137,7 @@ def _explained(reason: Finding, cause: WorkFailure | None) -> Finding:
     """Put this process's own error in place of a reason that says only what the stores show."""
     if cause is None:
         return reason
-    return Finding(
-        reason.id, reason.severity, cause.text, cause.hint, origin=cause.origin, plain_cause=plain_terms(cause.text)
-    )
+    return Finding(reason.id, reason.severity, cause.text, cause.hint, origin=cause.origin)
 
 
 def _precedes_first_write(status: LeaderStatus) -> bool:

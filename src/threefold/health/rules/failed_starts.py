@@ -9,7 +9,6 @@ from typing import Final
 from threefold.health.rules.files_condition import SetCondition, absent_agent
 from threefold.health.rules.protection import Assessment, Commits, LeaderSeen, Protection, about_server
 from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.reports.start_failure import GUARD, StartFailure
 
@@ -35,7 +34,7 @@ def with_servers_failure(
         origin=Origin.SERVICE,
         traits=(Trait.ENDED,),
     )
-    failed = replace(failed, plain_cause=f"Threefold failed: {plain_terms(failure.message)}")
+    failed = replace(failed, plain_cause=f"Threefold failed: {failure.message}")
     others = (each for each in assessment.reasons if each.id != failed.id)
     return Assessment(Protection.UNPROTECTED, False, (failed, *others))
 
@@ -49,12 +48,7 @@ def with_agents_failure(files: SetCondition, failures: Sequence[StartFailure], c
     if commits.problems and commits.since_s is not None and commits.since_s < failure.age_s - _SAME_END_S:
         return files  # an agent has worked since
     agent = f"the files agent {standby}"
-    failed = absent_agent(
-        standby,
-        f"{agent} failed: {failure.message}",
-        failure.hint or _SEE_LOG,
-        plain_why=f"{agent} failed: {plain_terms(failure.message)}",
-    )
+    failed = absent_agent(standby, f"{agent} failed: {failure.message}", failure.hint or _SEE_LOG)
     return replace(
         files, faults={kind: failed if each.id == failed.id else each for kind, each in files.faults.items()}
     )
@@ -68,7 +62,7 @@ def with_guards_failure(absent: Finding | None, failures: Sequence[StartFailure]
     return replace(
         absent,
         cause=f"{absent.cause}, because it failed: {failure.message}",
-        plain_cause=f"{absent.plain.cause}, because it failed: {plain_terms(failure.message)}",
+        plain_cause=f"{absent.plain.cause}, because it failed: {failure.message}",
         remedy=failure.hint or absent.remedy,
     )
 

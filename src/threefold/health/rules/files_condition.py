@@ -24,7 +24,6 @@ from threefold.kernel.output.finding import (
     Trait,
     gravest_first,
 )
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, FreeText, Remedy
 from threefold.kernel.output.words import plural, size
 from threefold.protect.applications.acceptance import quoted
@@ -211,7 +210,6 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
     if beacon is None or beacon.state != "running":
         why = f": {beacon.reason}" if beacon and beacon.state == "waiting" else ""
         starting = about_agent(Severity.WARNING, f"{agent} is starting{why}")
-        starting = replace(starting, plain_cause=f"{agent} is starting{plain_terms(why)}")
         return SetCondition(wanted=wanted, runs=True, faults={Cause.STARTING: starting})
     status = next((each for each in beacon.sets if each.name == wanted.name), None)
     if status is None:
@@ -244,18 +242,16 @@ def _absent(standby: str, seen: BeaconSeen) -> Finding:
     """Explain that new files are unprotected because their agent is not connected, using its last beacon."""
     beacon, certain = seen
     if beacon is None:
-        how = plain_how = "has not run yet" if certain else "is not connected"
+        how = "has not run yet" if certain else "is not connected"
     elif beacon.state == "waiting":
         how = f"on {beacon.host} was last seen waiting ({beacon.reason})"
-        plain_how = f"on {beacon.host} was last seen waiting ({plain_terms(beacon.reason)})"
     else:
-        how = plain_how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
-    remedy = Remedy("on the host with the files: ", agent_command(standby))
+        how = remedy = Remedy("on the host with the files: ", agent_command(standby))
     agent = f"the files agent {standby}"
-    return absent_agent(standby, f"{agent} {how}", remedy, plain_why=f"{agent} {plain_how}")
+    return absent_agent(standby, f"{agent} {how}", remedy)
 
 
-def absent_agent(standby: str, why: str, remedy: str, *, plain_why: str = "") -> Finding:
+def absent_agent(standby: str, why: str, remedy: str) -> Finding:
     """Report that new files are not protected, because the agent with this standby name does not run."""
     failure = Finding(
         agent_id(standby),
@@ -264,7 +260,6 @@ def absent_agent(standby: str, why: str, remedy: str, *, plain_why: str = "") ->
         remedy,
         origin=Origin.AGENT,
         explained_by=WHAT_STOPS_AN_AGENT,
-        plain_cause=plain_why,
     )
     return failure.within("new files are not protected: ")
 

@@ -13,7 +13,6 @@ from enum import StrEnum
 from typing import Any, Final
 
 from threefold.kernel.output.finding import STORES_OR_DATABASE, WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity, Trait
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, FreeText, Remedy, commands_of
 from threefold.protect.primary.active_site import UNABLE_GUARD_SESSION
 from threefold.protect.primary.agent_links import AgentLink
@@ -255,8 +254,7 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
             ),
             since_s=commits.since_s,
             origin=Origin.DATABASE,
-            plain_cause=f"{unknown}: {plain_terms(commits.error)}",
-            plain_failure=f"Threefold cannot query PostgreSQL: {plain_terms(commits.error)}",
+            plain_failure=f"Threefold cannot query PostgreSQL: {commits.error}",
         )
     for problem in commits.problems or ():
         passes = begins and effect_of(problem) is Effect.BLOCKED and Trait.FOREIGN_WAIT not in problem.traits
@@ -395,7 +393,6 @@ def _of_state(
         f"too few stores answer{why}",
         _remedy_of_stores(stores),
         origin=Origin.STORES,
-        plain_cause=f"too few stores answer{plain_terms(why)}",
     )
     match leader.state:
         case "waiting-for-stores" if not (leader.line and leader.line.backlog):  # see full_line.py
@@ -405,13 +402,13 @@ def _of_state(
                 too_few,
                 id="spool",
                 cause=f"commits are confirmed on the DRaaS server's own disk: {too_few.cause}",
-                plain_cause=f"commits are confirmed on Threefold's own disk: {too_few.plain_cause}",
+                plain_cause=f"commits are confirmed on Threefold's own disk: {too_few.cause}",
             )
         case "waiting-for-primary":
             # The primary may be down, and then it has no commits to protect.
             severity = Severity.UNKNOWN if commits.problems is None else Severity.CRITICAL
             unconnected = about_server(severity, f"has no connection to the primary{why}", origin=Origin.DATABASE)
-            yield replace(unconnected, plain_cause=f"Threefold has no connection to the primary{plain_terms(why)}")
+            yield replace(unconnected, plain_cause=f"Threefold has no connection to the primary{why}")
         case "between-epochs":
             between = Finding(
                 "leader",
@@ -465,7 +462,7 @@ def _of_store(store: StoreSeen) -> Finding:
         plain_problem = _PLAIN_STATES.get(store.state, problem)
 
     why = f" ({store.reason})" if store.reason else ""
-    plain_why = plain_terms(why) if says_more(store.name, store.reason) else ""
+    plain_why = why if says_more(store.name, store.reason) else ""
     return Finding(
         f"store/{store.name}",
         Severity.WARNING,

@@ -56,7 +56,7 @@ from threefold.health.status.status_memory import GRACE_S, StatusMemory, prompt_
 from threefold.health.status.system_status import CopySeen, ProtectionStatus, Sites, StandingSeen, SystemStatus
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
-from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, TooFewStores, Unavailable
 from threefold.kernel.machine.run_queue import run_queue_wait_s
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.postgres.host_choice import HostState
@@ -321,7 +321,7 @@ class _Queries:
             return self._obstacle
         if self._points_task is None:
             reason = "; ".join(self._silent)
-            return Unavailable(f"too few stores answer: 2 of 3 must ({reason})", hint="run `threefold store status`")
+            return TooFewStores(f"too few stores answer: 2 of 3 must ({reason})")
         late = Unavailable("the stores did not list them in time", hint="run `threefold list`")
         return await self._before_deadline(self._points_task, late)
 

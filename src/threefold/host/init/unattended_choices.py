@@ -22,7 +22,7 @@ from threefold.health.alerts.channel_kinds import (
 )
 from threefold.host.init.dialogue import Dialogue
 from threefold.kernel import local_files
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import InvalidOption
 from threefold.kernel.parsing.text_file import plain_blanks
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES, AlertsSection
 from threefold.settings.sections.values import wait_limit
@@ -81,9 +81,9 @@ class Unattended:
             reason = problem["msg"].removeprefix("Value error, ")
             email = MAIL.key.flag(of_init=self.of_init)
             hint = f"e-mail needs {email} and --smtp-server; a login also --smtp-user and SMTP_PASSWORD"
-            raise BadInput(f"invalid {option or 'alerts'}: {reason}", hint="" if option else hint) from None
+            raise InvalidOption(option or "alerts", reason, hint="" if option else hint) from None
         except ValueError as error:
-            raise BadInput(f"invalid --max-wait: {error}", hint="for example: --max-wait 30s") from None
+            raise InvalidOption("--max-wait", str(error), hint="for example: --max-wait 30s") from None
 
     def _alerts(self) -> dict[str, Any]:
         """Return the values for [alerts] in the order of the channels, without the passwords."""
@@ -170,7 +170,7 @@ def _until_valid(dialogue: Dialogue, ask: Callable[[], Unattended]) -> Unattende
     while True:
         try:
             (answer := ask()).check()
-        except BadInput as error:
-            dialogue.say(error.message.partition(": ")[2])
+        except InvalidOption as error:
+            dialogue.say(error.reason)
         else:
             return answer

@@ -14,6 +14,7 @@ from pathlib import Path
 
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.remedy import FreeText, Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.applications.known_applications import may_lack_files
 from threefold.protect.components import Components
@@ -49,10 +50,10 @@ class FilesOutcome:
             hints += [each.restored.hint for each in failed if each.restored]
             hint = hints[0]
             is_futile = all(isinstance(each.error, NotFound) for each in failed)
-            advice = "" if is_futile or "same command" in hint else again
+            advice = "" if is_futile else again
             raise ThreefoldError(
                 f"the database is recovered, but not all files of {', '.join(each.name for each in failed)}",
-                hint="; ".join(filter(None, (hint, advice))),
+                hint=Remedy.of_steps(FreeText(hint), advice),
             )
         if reasons := [each.incomplete for each in self.sets if each.incomplete and not each.added_later]:
             raise ThreefoldError(

@@ -22,7 +22,7 @@ from threefold.health.rules.files_condition import awaited_backlog
 from threefold.health.rules.health_settings import setup_of
 from threefold.health.rules.judgement import way_out_by_sql
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import ThreefoldError, TooFewStores, Unavailable
 from threefold.kernel.output.finding import Origin
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
@@ -213,7 +213,7 @@ class GuardRecorder:
     def _failed(self, error: ThreefoldError) -> None:
         """Tell the guard that an attempt has failed. It then stops waiting for news, so a slow store is awaited."""
         if error.message != self._failure:
-            log_event("the guard cannot read the stores", level="warning", reason=error.message)
+            log_event("the guard cannot read the stores", level="warning", **error.for_log())
         self._failure = error.message
         self._failure_origin = error.origin
         if self._has_heard_news:
@@ -315,6 +315,6 @@ async def read_knowledge(parts: Components, known: Knowledge) -> tuple[Knowledge
     except TimeoutError:
         certain = False
     if not certain:
-        raise Unavailable("too few stores answer", origin=Origin.STORES)
+        raise TooFewStores
     news = replace(knowledge_of(active, leader, chain), stores=stores)
     return news, leader is not None and not leader.snapshot_pending

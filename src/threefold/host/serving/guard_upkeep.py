@@ -15,6 +15,7 @@ from typing import Final
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output import state_events
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components
 from threefold.protect.guard.guard_session import GuardSession
@@ -58,7 +59,7 @@ def report_replaced(judgement: Judgement, settings: Settings, feed: LeaderFeed) 
     """Publish and log that the primary is replaced, for a DRaaS server that cannot use the stores."""
     publish_standing(judgement, settings, feed, None)
     reason = explanation(judgement.standing)
-    log_event("this primary is not protected", level="error", reason=reason, hint="threefold status")
+    log_event(state_events.NOT_PRODUCTION, level="error", reason=reason, hint="threefold status")
 
 
 class GuardUpkeep:
@@ -144,7 +145,7 @@ class GuardUpkeep:
         is_used = is_running(files) and (files.knowledge() or Knowledge()).allowed  # its settings may be newer
         if is_used or self._parts.clock.monotonic() - self._guard_seen_at < _WITHDRAW_AFTER_S:
             return False
-        self._obstacle = "the settings of the DRaaS server have no max_wait"
+        self._obstacle = "the settings of the Threefold service have no max_wait"
         await self._tell_guard()
         self._obstacle = None  # a guard that records the limit again must keep that knowledge
         return await self._records.withdraw_limit(declared)

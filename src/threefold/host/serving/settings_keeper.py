@@ -81,7 +81,7 @@ class SettingsKeeper:
             self._failed, self._failures = text, self._failures + 1
             self._retry_at = now + min(2.0 ** min(self._failures, 10), _MAX_RETRY_S)
             if self._failures == _WARN_AFTER:
-                log_event("the stores lack the current threefold.toml", level="warning", reason=error.message)
+                log_event("the stores lack the current threefold.toml", level="warning", **error.for_log())
 
     def _streams(self) -> bool:
         status = self._feed.status

@@ -116,7 +116,7 @@ def history_option() -> list[str]:
 
 def with_history_steps(error: Refused, home: Home) -> Refused:
     """Say how `up` is told the history, in a refusal of `threefold recover` that asks for one."""
-    if "--history" not in error.hint:
+    if error.option != "--history":
         return error
     steps = ["choose the one with the real work, and put THREEFOLD_HISTORY=NUMBER before the same command:"]
     steps += error.hint.splitlines()[1:]

@@ -324,7 +324,10 @@ class CommandOutput:
         if self._error is None:
             raise Unavailable(f"{self._verb} returned no result: {last_line}")
         kind = _KINDS.get(str(self._error.get("kind")), Unavailable)
-        raise kind(f"{self._verb}: {self._error.get('error')}", hint=str(self._error.get("hint", "")))
+        error = kind(f"{self._verb}: {self._error.get('error')}", hint=str(self._error.get("hint", "")))
+        if "histories" in self._error:
+            error.option = "--history"
+        raise error
 
 
 def _object(line: str) -> dict[str, Any]:

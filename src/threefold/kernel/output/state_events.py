@@ -12,3 +12,7 @@ ERASED: Final = "stores were erased"
 STORE_FAILED: Final = "a store is unavailable"
 STORE_RETURNED: Final = "a store is available again"
 ALL: Final = frozenset({WORKS, NOT_YET, *OUTAGES, ERASED, STORE_FAILED, STORE_RETURNED})
+
+NOT_PRODUCTION: Final = (
+    "this primary is not protected"  # the DRaaS server logs this one, of a copy or a replaced primary
+)

@@ -252,6 +252,7 @@ class Server:
             raise BadInput(
                 f"PostgreSQL on this machine does not start with the settings in {self.data_dir}: {output}",
                 hint="install what is missing, or change a setting (--set NAME=VALUE), and run the same command again",
+                option="--set",
             )
         return int(result.stdout) * 1024 * 1024
 

@@ -10,11 +10,10 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import TooFewStores, Unavailable
 from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Origin
 from threefold.protect.guard.folder import Period
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
@@ -149,4 +148,4 @@ def knowledge_of(active: ActiveSite, leader: LeaderStatus | None, chain: Chain) 
 
 def _too_few() -> Unavailable:
     """Build the error for a declaration that cannot be listed or written on two stores."""
-    return Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)
+    return TooFewStores()

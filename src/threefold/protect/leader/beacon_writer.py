@@ -23,6 +23,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.leader.epoch import WAITING_S, Epoch
 from threefold.protect.leader.idleness import Idleness, SparedBeacon, is_well
@@ -122,7 +123,9 @@ class LogDelay:
         report, now = self._deps.report, self._deps.clock.monotonic()
         lacks_stores = status.state == "waiting-for-stores" and not status.waits_for_line
         if lacks_stores and not self._lacks_stores:
-            report("commits wait: too few stores answer", level="error", reason=status.reason)
+            report(
+                "commits wait: too few stores answer", level="error", reason=status.reason, origin=Origin.STORES.value
+            )
         elif self._lacks_stores and not lacks_stores and status.state != "spooling":
             report("two stores answer again: commits go on")
         self._lacks_stores = lacks_stores

@@ -20,10 +20,9 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Fenced, NotFound, Refused, Unavailable
+from threefold.kernel.errors import Fenced, NotFound, Refused, TooFewStores, Unavailable
 from threefold.kernel.features import Feature, FeatureGate
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.output.finding import Origin
 from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_no, segment_start
 from threefold.postgres.wal.timeline import parse_history
 from threefold.protect.leader.log_comparison import HeldBack
@@ -128,11 +127,7 @@ class _Fence:
             list_declarations(self._deps.stores, self._deps.keyring),
         )
         if not declared.complete:
-            raise Unavailable(
-                "too few stores answer to know whether a spool holds changes",
-                hint="threefold store status",
-                origin=Origin.STORES,
-            )
+            raise TooFewStores("too few stores answer to know whether a spool holds changes")
         if held and not before.found.heirs:
             raise HeldBack(f"the log cannot be fenced for a catch-up: {held}", hint="threefold upgrade check")
         declarations = await declared.sentences(before.system_identifier, before.timeline)

@@ -10,6 +10,7 @@ from typing import NamedTuple, Self
 import psutil
 
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.output.finding import Origin
 from threefold.postgres.hosts import has_several
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.protect.leader.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
@@ -116,7 +117,11 @@ async def _wake(deps: LeaderContext, leader: LeaderStatus | None) -> bool:
 def _report_wait(deps: LeaderContext, leader: LeaderStatus | None) -> None:
     """Log why this DRaaS server does not take over at once."""
     if leader is None:
-        deps.report("waiting: too few stores answer to know whether a leader is alive", level="warning")
+        deps.report(
+            "waiting: too few stores answer to know whether another Threefold service runs",
+            level="warning",
+            origin=Origin.STORES.value,
+        )
     else:
         deps.report("waiting: a leader may be alive", epoch=leader.epoch, host=leader.host, pid=leader.pid)
 

@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import Callable, Coroutine
 
 from threefold.kernel.errors import Fenced, ThreefoldError
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.leader.beacon_writer import LeaderBeacon
@@ -143,7 +144,12 @@ class Leader:
         """
         await self.epoch.writer.fenced.wait()
         if self.epoch.appender.blocked:
-            self._deps.report("beginning the next epoch", level="warning", reason=self.epoch.appender.blocked)
+            self._deps.report(
+                "beginning the next epoch",
+                level="warning",
+                reason=self.epoch.appender.blocked,
+                origin=Origin.STORES.value,
+            )
             raise NewEpochError
         raise self.epoch.ended_by_another()
 

@@ -77,7 +77,7 @@ class ForkNotice:
             await self._renew()
         except ThreefoldError as error:
             if error.message != self._failure:
-                self._deps.report("cannot note where this copy has left the log", level="warning", reason=error.message)
+                self._deps.report("cannot note where this copy has left the log", level="warning", **error.for_log())
             self._failure = error.message
 
     async def _renew(self) -> None:

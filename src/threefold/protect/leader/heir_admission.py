@@ -222,7 +222,7 @@ class BarredBeacon:
         if reason != self._reason:
             self._reason = reason
             self._barred = error.finding if isinstance(error, Barred) else None
-            self._deps.report("not leading for this primary", level="warning", reason=error.message, hint=error.hint)
+            self._deps.report("not leading for this primary", level="warning", **error.for_log())
         if self._task is None:
             self._task = asyncio.create_task(self._run())
 

@@ -16,8 +16,7 @@ from itertools import combinations
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged, Refused, Unavailable
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import Damaged, Refused, TooFewStores, Unavailable
 from threefold.kernel.report import Report
 from threefold.protect.reports.rollbacks import read_voters
 from threefold.storage.kinds import Care, kind_of, prefixes_with
@@ -94,9 +93,7 @@ async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyr
     if sure.count(True) >= QUORUM:
         return
     if None in found:
-        raise Unavailable(
-            f"too few stores answer to know whether two of them hold key {keyring.key_id} wrapped", origin=Origin.STORES
-        )
+        raise TooFewStores(f"too few stores answer to know whether two of them hold key {keyring.key_id} wrapped")
     raise Refused(
         f"fewer than two stores hold the master key {keyring.key_id}: if this host failed, the key could be lost",
         hint="threefold keys rotate --passphrase puts it there, under a new passphrase",

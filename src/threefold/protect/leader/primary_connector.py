@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Origin
 from threefold.postgres.host_choice import FormerPrimary, Superseded
 from threefold.postgres.hosts import asks_for_standby, has_several, next_primary_dsn, primary_dsn, unless_superseded
 from threefold.postgres.replication.connection import ReplicationLink
@@ -71,7 +72,13 @@ class PrimaryConnector:
                     reported = error.message
                     former = isinstance(error, FormerPrimary)
                     hint = _WAY_BACK if former else error.hint
-                    self._deps.report("waiting for the primary", level="warning", reason=reported, hint=hint)
+                    self._deps.report(
+                        "waiting for the primary",
+                        level="warning",
+                        reason=reported,
+                        hint=hint,
+                        origin=Origin.DATABASE.value,
+                    )
                     if shown := shown or former:
                         self._show(Unavailable(reported, hint=hint))
             else:
@@ -154,9 +161,11 @@ class PrimaryConnector:
         held = isinstance(error, HeldBack)
         if error.message != self._reported:  # log a repeated error only once
             self._reported = error.message
-            self._deps.report(
-                "trying again", level="error" if held else "warning", reason=error.message, hint=error.hint
-            )
+            if held:
+                self._deps.report("trying again", level="error", **error.for_log())
+            else:
+                facts = {"origin": Origin.DATABASE.value} | error.for_log()
+                self._deps.report("trying again", level="warning", **facts)
         await self._deps.clock.sleep(_HELD_BACK_RETRY_S if held else RECONNECT_S)
 
     def forget_error(self) -> None:

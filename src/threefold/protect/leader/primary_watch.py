@@ -22,7 +22,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.network.deadline import shut_down
-from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.finding import Finding, Origin
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report
 from threefold.postgres import maintenance, server_errors
@@ -315,10 +315,11 @@ class CommitLog:
             return
         reason, hint = "; ".join(texts), "; ".join(dict.fromkeys(each.remedy for each in unconfirmed))
         hint = "threefold check" if is_verbatim(hint) else hint  # a log line cannot be pasted
+        facts: dict[str, Any] = {"reason": reason, "hint": hint, "origin": Origin.SETTING.value}
         if not self._waited:  # the normal state until synchronous_standby_names is set
-            report("commits do not wait for the stores yet", level="warning", reason=reason, hint=hint)
+            report("commits do not wait for the stores yet", level="warning", **facts)
         else:
-            report("commits no longer wait for the stores", level="error", reason=reason, hint=hint)
+            report("commits no longer wait for the stores", level="error", **facts)
 
 
 class WatchDeps(Protocol):
@@ -404,7 +405,9 @@ class PrimaryWatch:
     def _failed(self, error: str) -> None:
         """Keep an unexpected error of a query for the beacon, and log it unless it repeats the last one."""
         if error != self._error:
-            self._deps.report("unknown whether commits wait for the stores", level="error", reason=error)
+            self._deps.report(
+                "unknown whether commits wait for the stores", level="error", reason=error, origin=Origin.DATABASE.value
+            )
         self._error = error
 
     async def poll(self) -> bool:

@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from threefold.kernel.errors import Fenced, ThreefoldError, Unavailable
+from threefold.kernel.output import state_events
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log
@@ -160,7 +161,7 @@ class ProductionGate:
         """Log why the primary is not led, and wait until a person chooses it, it restarts, or a new look is due."""
         if self.standing != self._reported:
             self._reported = self.standing
-            self._deps.report("this primary is not protected", level="error", reason=error.message, hint=error.hint)
+            self._deps.report(state_events.NOT_PRODUCTION, level="error", **error.for_log())
         clock = self._deps.clock
         until = clock.monotonic() + _JUDGE_AGAIN_S
         with suppress(Unavailable):
@@ -186,9 +187,7 @@ class ProductionGate:
             self._unsaved.discard(name)
         except ThreefoldError as error:
             if name not in self._unsaved:
-                self._deps.report(
-                    f"cannot create the slot {name}", level="error", reason=error.message, hint=error.hint
-                )
+                self._deps.report(f"cannot create the slot {name}", level="error", **error.for_log())
             self._unsaved.add(name)
 
     async def _unmark(self, link: ReplicationLink, name: str) -> None:
@@ -245,7 +244,7 @@ class ProductionGate:
         last = self._chain[-1]
         head = self._log.head
         if last.epoch > epoch:
-            raise Fenced(f"epoch {epoch} was ended by another DRaaS server before it started")
+            raise Fenced(f"epoch {epoch} was ended by another Threefold service before it started")
         if adds or last.epoch > head.epoch or not head.is_beyond(last.log_end):
             await self._put(log, last)
 

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
@@ -67,7 +67,8 @@ class SettingsRecorder:
             except Exception as error:  # noqa: BLE001 - an error here must not end the protection
                 failures += 1
                 if failures == _WARN_AFTER:
-                    self.report("the primary's settings are not stored yet", level="warning", reason=str(error))
+                    failure = error if isinstance(error, ThreefoldError) else ThreefoldError(str(error))
+                    self.report("the primary's settings are not stored yet", level="warning", **failure.for_log())
                 self._due.set()
                 await self.clock.sleep(_RETRY_S)
 

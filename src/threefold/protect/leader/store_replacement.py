@@ -142,7 +142,7 @@ class JoiningStore:
         """
         if self.refused or not await self._may_join() or not await self._journals_agree():
             return False
-        self.reason = "is being filled"
+        self.reason = "is receiving its copy"
         if self.leaving is not None:
             await self._fill([*self.staying, self.leaving], AHEAD, counts)
         return await self._copy(AHEAD, counts) and await self._verify() and await self._journals_agree()

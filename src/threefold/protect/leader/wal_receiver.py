@@ -59,7 +59,7 @@ class WalReceiver:
                 await self._connector.while_primary(self._stream(epoch, link))
             except Superseded as error:
                 epoch.reason = error.message
-                self._deps.report("leaving the former primary", level="warning", reason=error.message)
+                self._deps.report("leaving the former primary", level="warning", **error.for_log())
             except NewEpochError:
                 await epoch.settle_all()  # the primary may be unable to send it again
                 raise
@@ -154,7 +154,7 @@ class WalReceiver:
         now = self._deps.clock.monotonic()
         self._breaks = self._breaks + 1 if now - self._broke_off_at < _BREAK_RESET_S else 1
         self._broke_off_at = now
-        self._deps.report("the primary cannot continue the stream", level="warning", reason=error.message)
+        self._deps.report("the primary cannot continue the stream", level="warning", **error.for_log())
         await epoch.settle_all()
         await self._deps.clock.sleep(min(RECONNECT_S * 2**self._breaks, _MAX_BREAK_PAUSE_S))
         raise NewEpochError
@@ -199,10 +199,12 @@ class WalReceiver:
         ours = await epoch.look_for_newer()
         try:
             if ours and await end_stream(link.dsn, self._primary.slot):
-                self._deps.report("ended the stream that another DRaaS server left behind", level="warning")
+                self._deps.report("ended the stream that another Threefold service left behind", level="warning")
                 return  # reconnect immediately: the other server, if it is alive, reconnects soon as well
         except ThreefoldError as refusal:
-            self._deps.report("cannot end the stream of another DRaaS server", level="warning", reason=refusal.message)
+            self._deps.report(
+                "cannot end the stream of another Threefold service", level="warning", reason=refusal.message
+            )
         await self._connector.pause_after(error)
 
     async def _ended(self, epoch: Epoch, end: StreamEnd) -> None:

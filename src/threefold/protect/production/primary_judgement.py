@@ -11,8 +11,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import BadInput, ThreefoldError, TooFewStores, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
@@ -99,7 +98,7 @@ async def judge_primary(
 
 def too_few_stores() -> Unavailable:
     """Build the error for a standing that is unknown because the stores have not answered."""
-    return Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)
+    return TooFewStores()
 
 
 async def find_successor(

@@ -11,8 +11,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
-from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import ThreefoldError, TooFewStores
 from threefold.kernel.parsing.json_records import reader_of
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.stored_chain import StoredChain
@@ -104,7 +103,7 @@ class StoredFork:
     async def _write(self, fork: OpenFork) -> None:
         """Write a note to all stores. Raises Unavailable unless two accept it."""
         if not await _BEACON.publish(self._stores, fork, self._keyring, self._clock):
-            raise Unavailable("too few stores answer", hint="threefold store status", origin=Origin.STORES)
+            raise TooFewStores
 
 
 def _ask(stores: tuple[str, ...], keyring: Keyring) -> Procedure[BeaconCopies[OpenFork]]:
@@ -121,8 +120,4 @@ def _ask(stores: tuple[str, ...], keyring: Keyring) -> Procedure[BeaconCopies[Op
         if is_decided(answers):
             return copies_in(answers)
         yield Pause(_RETRY_PAUSE_S)
-    raise Unavailable(
-        "too few stores answer to tell whether the log has an open fork",
-        hint="threefold store status",
-        origin=Origin.STORES,
-    )
+    raise TooFewStores("too few stores answer to tell whether the log has an open fork")

@@ -34,10 +34,9 @@ from typing import Any, Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
-from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.kernel.errors import NotFound, Refused, TooFewStores, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.finding import Origin
 from threefold.kernel.report import Report
 from threefold.protect.registry import registration
 from threefold.protect.registry.known_processes import COMMANDS, EARLIER_BUILDS, LEADER, KnownProcess, why_held_back
@@ -283,11 +282,7 @@ def _any_status(key: str, order: Callable[[dict[str, Any]], Any]) -> Beacon[dict
 
 
 def _unknown() -> Unavailable:
-    return Unavailable(
-        "too few stores answer to know which versions of Threefold run",
-        hint="see `threefold store status`",
-        origin=Origin.STORES,
-    )
+    return TooFewStores("too few stores answer to know which versions of Threefold run")
 
 
 class Liveness:

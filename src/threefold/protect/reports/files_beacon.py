@@ -17,7 +17,6 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Origin, Severity
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.parsing.json_records import from_json
 from threefold.protect.reports.stored_findings import FACTS, facts_record, with_facts
 from threefold.storage.stores.beacons import Beacon, Certainty
@@ -51,7 +50,6 @@ def files_failure(error: ThreefoldError) -> Finding:
     return replace(
         files_problem(FilesProblemKind.FAILING, error.message, error.hint),
         explained_by=(Origin.STORES, Origin.LINE) if isinstance(error, Unavailable) else (),
-        plain_cause=plain_terms(error.message),
     )
 
 

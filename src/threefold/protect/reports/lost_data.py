@@ -16,7 +16,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import TooFewStores, Unavailable
 from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.protect.reports.lost_data_signal import announce
 from threefold.storage.stores.beacons import Beacon, Certainty
@@ -115,7 +115,7 @@ async def read_integrity(stores: Mapping[str, ObjectStore], keyring: Keyring) ->
     """
     copies = await _BEACON.read(stores, keyring)
     if not copies.is_known:
-        raise Unavailable("too few stores answer whether stored data is lost", hint=_HINT)
+        raise TooFewStores("too few stores answer whether stored data is lost", hint=_HINT)
     return copies.newest or Integrity()
 
 

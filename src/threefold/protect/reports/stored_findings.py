@@ -23,7 +23,6 @@ from threefold.kernel.output.finding import (
     Trait,
     json_fields,
 )
-from threefold.kernel.output.plain_terms import plain_terms
 from threefold.kernel.output.remedy import Command, FreeText, ManualPage, Remedy, RunsAs, parts_of
 
 FACTS: Final = "facts"
@@ -176,6 +175,28 @@ _OLD_EFFECT: Final = (
     r"|(: commits wait (until|for \d)|, and commits wait until|\. A loss of the site).*"
     r"| \(Threefold's folder is on that disk too\)"
 )
+# The terms that a newcomer does not know. No pattern is a single word, because that could be a name.
+_OLD_TERMS: Final = (
+    (r"; Is the server running [^?]*\?", ""),  # libpq's own hint
+    (r"is not voting", "does not count for commits"),
+    (r"^RPO > 0: ", ""),
+    (r"no DRaaS server is connected", "Threefold is not connected"),
+    (r"no DRaaS server has protected", "Threefold has not protected"),
+    (r"commits wait until one runs", "commits wait until it runs"),
+    (r"(the|a) DRaaS server", "Threefold"),
+    (r"DRaaS server", "Threefold service"),
+    (r"\b(a|no|the|its) leader(?= )", r"\1 Threefold service"),
+    (r"cannot be fenced", "cannot be locked out"),
+    (r"begins a new epoch", "reconnects to the stores"),
+    (r"the guard confirms commits", "commits do not wait for the stores"),
+    (r"no guard is connected", "the service that limits the wait is not connected"),
+    (r"the guard(?![/\w-])", "the service that limits the wait"),
+    (r"the WAL for replication slot \w+", "the changes that the stores lack"),
+    (r"\b(a|no|the|newest|last) scrub\b", r"\1 check of the stored data"),
+    (r"replication slot threefold\w* keeps (.*?) of WAL", r"PostgreSQL keeps \1 of WAL for Threefold"),
+    (r"durability is async", "the settings allow that"),
+    (r"is (filling|being filled)", "is receiving its copy"),
+)
 _OLD_REPETITION: Final = r"(?<=does not answer) \(\S+ cannot be reached\)"
 _OLD_START: Final = r"(?<!of `)(threefold protect(?! --|` counts)|threefold files run(?: --standby \w+)?)"
 
@@ -196,7 +217,7 @@ def with_facts_of_text(finding: Finding) -> Finding:
     named = match.groupdict("") if (match := re.search(_OLD_NAMES, line)) else {}
     names = named.get("agent") or named.get("changes")
 
-    plain_cause = plain_terms(re.sub(_OLD_REPETITION, "", finding.cause))
+    plain_cause = _without_old_terms(re.sub(_OLD_REPETITION, "", finding.cause))
     if error := finding.cause.partition("unknown whether commits wait for the stores: ")[2]:
         failure = f"Threefold cannot query PostgreSQL: {error}"
     else:
@@ -221,7 +242,13 @@ def with_facts_of_text(finding: Finding) -> Finding:
         host=named.get("host", ""),
         names=tuple(names.split(", ")) if names else (),
         plain_cause=plain_cause,
-        plain_consequence=plain_terms(finding.consequence),
-        plain_failure=plain_terms(failure) if failure != finding.cause else "",
+        plain_consequence=_without_old_terms(finding.consequence),
+        plain_failure=_without_old_terms(failure) if failure != finding.cause else "",
         outlook=outlook[0] if outlook else "",
     )
+
+
+def _without_old_terms(text: str) -> str:
+    for term, words in _OLD_TERMS:
+        text = re.sub(term, words, text)
+    return text

@@ -88,7 +88,7 @@ class StaleSwitchMonitor:
         try:
             await self._journal.abandon(switch.number, why)
         except ThreefoldError as error:
-            self._report("cannot abandon an overdue switch yet", level="warning", reason=error.message)
+            self._report("cannot abandon an overdue switch yet", level="warning", **error.for_log())
             return False
         self._report("switch abandoned", level="warning", switch=switch.number, why=why)
         return True

@@ -23,7 +23,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.replication.incremental_files import main_fork
 from threefold.postgres.replication.wal_summaries import Truncations
-from threefold.postgres.server_errors import BACKUP
 from threefold.postgres.wal.layout import parse_size
 from threefold.protect.snapshot.changed_blocks import ChangedBlocks, ParentFiles
 from threefold.storage.vault.chunk_store import Vault
@@ -77,8 +76,7 @@ class Parent:
 
     def refusal(self, error: ThreefoldError) -> NoParent:
         """Return the decision to read the whole database, after the server has refused the incremental backup."""
-        reason = error.message.removeprefix(f"{BACKUP} failed: ")
-        return NoParent(f"the server cannot send the changes since snapshot {self.summary.id}: {reason}")
+        return NoParent(f"the server cannot send the changes since snapshot {self.summary.id}: {error.message}")
 
     def check_continued_by(self, child: Summary) -> None:
         """Raise Unavailable if the new snapshot ``child`` is on another timeline or part of the log than this one."""

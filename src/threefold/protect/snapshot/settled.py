@@ -70,11 +70,11 @@ async def until_settled(
         elif clock.monotonic() - since > _max_silence_s(leader):
             if leader is None and before is not None:
                 raise Unavailable(
-                    "it is unknown whether the snapshot's WAL is in the stores: cannot read the DRaaS server's beacon",
+                    "it is unknown whether the snapshot's WAL is in the stores: cannot read Threefold's report",
                     hint="run `threefold check`, then take the snapshot again; data that was sent is not sent twice",
                 )
             raise Unavailable(
-                "the snapshot's WAL is not in the stores: no DRaaS server is running",
+                "the snapshot's WAL is not in the stores: Threefold is not running",
                 hint="start `threefold protect`, then take the snapshot again; data that was sent is not sent twice",
             )
         if leader is not None and leader.waits_for_line:
@@ -98,6 +98,6 @@ def _require_leaders_primary(leader: LeaderStatus, postmaster: RunningPrimary | 
     started = leader.commits.started if leader.commits else ""
     if started != postmaster.started and not leads_for(leader, postmaster):
         raise Unavailable(
-            "the DRaaS server does not stream from this PostgreSQL: the snapshot would have no log",
+            "Threefold does not stream from this PostgreSQL: the snapshot would have no log",
             hint="`threefold status` shows whether this server is production",
         )

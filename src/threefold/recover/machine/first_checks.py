@@ -50,6 +50,7 @@ def check_addresses(settings: Mapping[str, str], account: ServerAccount) -> None
         raise BadInput(
             f"this machine does not have the address {', '.join(missing)}",
             hint="name one that it has with --set listen_addresses=",
+            option="--set",
         )
     for folder in setting_list(settings.get("unix_socket_directories", "")):
         _check_socket(Path(folder), port)

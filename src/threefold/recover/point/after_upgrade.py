@@ -56,7 +56,7 @@ def stopped_note(report: LeaderReport) -> str:
     """
     why = f" ({report.reason})" if report.reason else ""
     return InResult(
-        f"the DRaaS server stopped at {report.at.isoformat(' ', 'seconds')}{why}: the stores lack any later change, "
+        f"Threefold stopped at {report.at.isoformat(' ', 'seconds')}{why}: the stores lack any later change, "
         "for example after pg_upgrade"
     )
 

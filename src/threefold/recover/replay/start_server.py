@@ -161,6 +161,7 @@ def recovery_error(server: Server) -> ThreefoldError:
         return Unavailable(
             f"PostgreSQL was ended by signal {-server.exit_code} during the recovery: {log_tail}",
             hint="run the same command again; where memory is short, lower shared_buffers with --set",
+            option="--set",
         )
     if shutil.disk_usage(server.data_dir).free < _DISK_FULL_BYTES:
         return Unavailable(
@@ -174,6 +175,7 @@ def recovery_error(server: Server) -> ThreefoldError:
     return BadInput(
         f"PostgreSQL on this machine does not start on {server.data_dir}: {log_tail}",
         hint="install what is missing, or change a setting with --set NAME=VALUE, and run the same command again",
+        option="--set",
     )
 
 

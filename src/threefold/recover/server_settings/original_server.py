@@ -32,9 +32,10 @@ class Decision:
     isolated: bool
     reason: str
     report: LeaderReport | None = None
+    by_option: bool = False  # the user has asked for it
 
 
-_REPORTS: Final = Decision(isolated=True, reason="its leader still reports to the stores")
+_REPORTS: Final = Decision(isolated=True, reason="the old site still reports to the stores")
 
 
 async def decide(protected: ProtectedServer, clock: Clock) -> Decision:
@@ -54,8 +55,8 @@ async def decide(protected: ProtectedServer, clock: Clock) -> Decision:
         if newer is not None and not _is_of_same_epoch(newer, report):  # one store can have an older beacon
             report = newer
     if report is None:
-        return Decision(isolated=True, reason="the stores do not show whether its leader still works")
-    reason = "the protected server does not answer, and its leader has stopped reporting"
+        return Decision(isolated=True, reason="the stores do not show whether the old site still works")
+    reason = "the protected server does not answer, and the old site has stopped reporting"
     return Decision(isolated=False, reason=reason, report=report)
 
 

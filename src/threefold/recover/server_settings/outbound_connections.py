@@ -52,7 +52,7 @@ UNION ALL SELECT 'extension', extname, '' FROM pg_extension WHERE extname IN ('d
 
 _ARCHIVING: Final = frozenset({"archive_mode", "archive_command", "archive_library"})
 _DRILL: Final = Decision(isolated=True, reason="it is a drill")
-PARTIAL: Final = Decision(isolated=True, reason="--only was given")
+PARTIAL: Final = Decision(isolated=True, reason="--only was given", by_option=True)
 _WORKERS: Final = "max_logical_replication_workers"
 _ENABLE: Final = (
     "run ALTER SUBSCRIPTION ... DISABLE and ALTER SUBSCRIPTION ... SET (slot_name = NONE) for those that the copy must "
@@ -196,9 +196,9 @@ class OutboundConnections:
         if drill:
             return cls(progress, _DRILL)
         if isolated:
-            return cls(progress, Decision(isolated=True, reason="--isolated was given"))
+            return cls(progress, Decision(isolated=True, reason="--isolated was given", by_option=True))
         if production:
-            return cls(progress, Decision(isolated=False, reason="--production was given"))
+            return cls(progress, Decision(isolated=False, reason="--production was given", by_option=True))
         if pinned:
             return cls(progress, Decision(isolated=True, reason="a pin lacks all later commits"))
         deciding = asyncio.create_task(decide(protected, clock)) if protected else None

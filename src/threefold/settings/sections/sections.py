@@ -29,7 +29,7 @@ from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, Settings
 
 from threefold.kernel import local_files
 from threefold.kernel.disk import secret_file
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, NoSettings
 from threefold.kernel.installation import has_crm
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing import text_file
@@ -536,7 +536,7 @@ def read_tables(path: Path) -> dict[str, Any]:
     try:
         text = text_file.read_text(path)
     except text_file.FileMissing:
-        raise BadInput(
+        raise NoSettings(
             f"{path} not found",
             hint=f"create it with `threefold init`, or name another with --config FILE or --system NAME; {IF_LOST}",
         ) from None

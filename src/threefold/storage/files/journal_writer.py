@@ -19,7 +19,7 @@ from itertools import count, groupby
 from operator import itemgetter
 from typing import Final
 
-from threefold.kernel.errors import Damaged, Fenced, Unavailable
+from threefold.kernel.errors import Damaged, Fenced, TooFewStores
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import set_keys, set_objects
@@ -152,7 +152,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[JournalSummary, int
     except BaseException as error:
         await writer.close()
         if isinstance(error, TimeoutError):
-            raise Unavailable(f"too few stores answer to begin storing {stores.name}") from None
+            raise TooFewStores(f"too few stores answer to begin storing {stores.name}") from None
         raise
     catalogue.add(JournalSlot(writer.run, 0, replace(own, follows=follows)))
     return writer

@@ -18,7 +18,7 @@ from typing import Any, Final, Generic, TypeVar
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from
-from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.errors import Damaged, TooFewStores, Unavailable, UnknownMasterKey
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.files import set_keys, set_objects
@@ -199,7 +199,7 @@ class SetStores:
             if self.clock.monotonic() + pause > until:
                 if found.damaged:
                     raise Unavailable(damage_without_quorum(key, found.damaged), hint=_HINT)
-                raise Unavailable(f"too few stores answer whether {key} exists", hint=_HINT)
+                raise TooFewStores(f"too few stores answer whether {key} exists", hint=_HINT)
             await self.clock.sleep(pause)
             pause = min(2 * pause, _PAUSES_S[1])
 

@@ -25,8 +25,7 @@ from typing import Final
 
 from threefold.kernel.crypto.keys import REPLACE_HINT, Keyring, digest
 from threefold.kernel.crypto.sealed_document import open_object
-from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import Damaged, TooFewStores, Unavailable, UnknownMasterKey
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.list_procedure import listed
@@ -237,7 +236,7 @@ def _check_voters(stores: Sequence[str], answered: Collection[str], keyring: Key
 
 def _too_few(count: int, stores: Sequence[str]) -> Unavailable:
     """Return the error for an operation on a document to which only ``count`` stores have answered."""
-    return Unavailable(f"too few stores answer: {count} of {len(stores)}", hint=_HINT, origin=Origin.STORES)
+    return TooFewStores(f"too few stores answer: {count} of {len(stores)}", hint=_HINT)
 
 
 def _damage(key: str, copies: DocumentCopies) -> Damaged:

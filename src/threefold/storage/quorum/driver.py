@@ -13,8 +13,7 @@ from contextlib import closing
 from functools import partial
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Unavailable
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import TooFewStores, Unavailable
 from threefold.storage.line.carrier import Urgency
 from threefold.storage.line.sharing import the_line
 from threefold.storage.quorum import object_keys
@@ -75,10 +74,9 @@ def _too_few(
     reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(known.items()))
     if answering and not reasons:
         reasons = f"the answers of {' and '.join(sorted(answering))} did not suffice"
-    return Unavailable(
+    return TooFewStores(
         f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
         hint="two of the three stores are needed: see `threefold status`",
-        origin=Origin.STORES,
     )
 
 

@@ -28,8 +28,7 @@ from typing import Final, TypeVar
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import nonce_from, open_object, seal_object
-from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import Damaged, TooFewStores, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.constants import QUORUM
@@ -150,11 +149,7 @@ class StoreIntake:
         pages = await self._each(self._list)
         listed = [names for names in pages if names is not None]
         if len(listed) < QUORUM:
-            raise Unavailable(
-                f"too few stores answer: {len(listed)} of {len(self._stores)}",
-                hint="wait for a store",
-                origin=Origin.STORES,
-            )
+            raise TooFewStores(f"too few stores answer: {len(listed)} of {len(self._stores)}", hint="wait for a store")
         return set().union(*listed)
 
     async def _list(self, store: ObjectStore) -> set[str] | None:

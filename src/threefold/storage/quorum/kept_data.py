@@ -13,8 +13,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from threefold.kernel.errors import Unavailable
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import TooFewStores, Unavailable
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.leader_change import fence
@@ -50,9 +49,7 @@ async def checked_fence(
         if len(intact) < QUORUM:  # they may only be slow
             intact = await stores_with_their_data(voters, incarnations, within=None)
         if len(intact) < QUORUM:
-            raise Unavailable(
-                "too few stores answer whether they have kept their data", hint=_HINT, origin=Origin.STORES
-            )
+            raise TooFewStores("too few stores answer whether they have kept their data", hint=_HINT)
         if heard <= intact:
             return result
         # The result rests on a store that has not shown its data since, so the take-over is repeated without it.

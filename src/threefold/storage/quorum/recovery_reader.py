@@ -15,7 +15,7 @@ from itertools import pairwise
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, TooFewStores, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine.resources import is_memory_short
 from threefold.kernel.output.notes import StoreAway
@@ -339,7 +339,7 @@ def _too_few_answer(statuses: StoreStatuses, decisive: int) -> Unavailable:
         hint += f"; or recover from {answering[0]} alone, which may lack the last changes: --from {answering[0]}"
     total = len(answering) + len(statuses.silent)
     reasons = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
-    return Unavailable(f"{known}, {decisive} of {total} must ({reasons})", hint=hint)
+    return TooFewStores(f"{known}, {decisive} of {total} must ({reasons})", hint=hint)
 
 
 async def read_wal(

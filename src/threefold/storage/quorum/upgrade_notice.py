@@ -24,8 +24,7 @@ from typing import Any, Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
-from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.output.finding import Origin
+from threefold.kernel.errors import Damaged, TooFewStores, Unavailable, UnknownMasterKey
 from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.constants import QUORUM
@@ -122,11 +121,7 @@ async def read_notice(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Up
     """Return the current upgrade notice. Raises Unavailable if too few stores answer to be certain of it."""
     notice, certain = await find_notice(stores, keyring)
     if not certain:
-        raise Unavailable(
-            "too few stores answer to know whether PostgreSQL is being upgraded",
-            hint=_STORES_HINT,
-            origin=Origin.STORES,
-        )
+        raise TooFewStores("too few stores answer to know whether PostgreSQL is being upgraded", hint=_STORES_HINT)
     return notice
 
 

@@ -61,7 +61,7 @@ _RATE_LIMIT: Final = "the store limits the request rate: try again later; if it 
 _SIZE: Final = (
     "the server or a proxy in front of it limits the request size: allow 64 MiB (nginx: client_max_body_size)"
 )
-_CLOCK: Final = "the clocks of this machine and the store differ: synchronize this machine's clock with NTP"
+CLOCKS_DIFFER: Final = "the clocks of this machine and the store differ: synchronize this machine's clock with NTP"
 _ARCHIVE: Final = "a lifecycle rule has moved the object to an archive: restore it, and remove the rule"
 _KMS: Final = "the KMS key that encrypts the bucket is not usable: enable it, and allow these credentials to use it"
 _CONDITIONS: Final = (
@@ -88,7 +88,7 @@ _BY_CODE: Final = {
     **dict.fromkeys(("SlowDown", "ServerBusy", "TooManyRequests", "RequestLimitExceeded"), _RATE_LIMIT),
     **dict.fromkeys(("EntityTooLarge", "RequestBodyTooLarge", "MaxMessageLengthExceeded"), _SIZE),
     **dict.fromkeys(("InvalidObjectState", "BlobArchived"), _ARCHIVE),
-    "RequestTimeTooSkewed": _CLOCK,
+    "RequestTimeTooSkewed": CLOCKS_DIFFER,
     "InvalidAccessKeyId": "the store does not know access_key_id: check it, and check that endpoint is of its provider",
     "AuthorizationFailure": "the storage account's firewall refuses this machine's address: allow it there",
     "KeyBasedAuthenticationNotPermitted": (
@@ -174,7 +174,7 @@ def hint_for_clocks(ours: datetime | None, theirs: datetime | None) -> str:
     ``ours`` is the time with which the request was signed, and ``theirs`` is the store's.
     """
     if ours is None or theirs is None:
-        return _CLOCK
+        return CLOCKS_DIFFER
     apart = timedelta(seconds=round(abs((ours - theirs).total_seconds())))
     return (
         f"this machine's clock says {ours:%Y-%m-%d %H:%M:%S} and the store's {theirs:%Y-%m-%d %H:%M:%S} UTC, "

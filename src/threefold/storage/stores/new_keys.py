@@ -70,7 +70,7 @@ class KeyFollower:
             except ThreefoldError as error:
                 if error.message != self._store.key_trouble:
                     event = "cannot use the changed access key: the previous one stays in use"
-                    self._report(event, level="warning", store=self._store.name, reason=error.message, hint=error.hint)
+                    self._report(event, level="warning", store=self._store.name, **error.for_log())
                 self._store.key_trouble = error.message
 
     async def _look(self) -> None:

@@ -88,7 +88,7 @@ class Redirects:
             return failure
         if answer.status in _TEMPORARY | _PERMANENT and "location" in answer.headers:
             return self._follow(answer, failure, url)
-        if failure.code == "RequestTimeTooSkewed" and "clock says" not in failure.hint:
+        if failure.hint == failures.CLOCKS_DIFFER:
             return replace(failure, hint=failures.hint_for_clocks(asked_at, date_of(answer)))
         if _region(answer) and _region(answer) != region_of(self._config):
             return replace(failure, hint=failures.hint_for_region(_region(answer)))

@@ -488,7 +488,7 @@ class RemoteStore:
             kind = Unreadable
         elif failure.throttled:
             kind = Throttled
-        return kind(f"{self._name} {failure.reason}", failure.hint, cause=failure.cause)
+        return kind(f"{self._name} {failure.reason}", failure.hint, cause=failure.cause, status=failure.status)
 
 
 async def _responds(client: S3Store | GCSStore | AzureStore, ports: Collection[int], key: str, seconds: float) -> bool:

@@ -42,6 +42,7 @@ class Unknown:
     reason: str
     hint: str = field(default="", compare=False)  # the setting or step that solves the problem, if known
     cause: str = field(default="", compare=False, kw_only=True)  # the system's error, such as "Connection refused"
+    status: int = field(default=0, compare=False, kw_only=True)  # of the HTTP response, if there was one
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.errors import Damaged, TooFewStores
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_keys
@@ -120,7 +120,7 @@ async def absent_objects(
     absent = {keys[0]: where for keys, where in answers.items() if not where.on}
     for key, where in absent.items():
         if len(where.absent) < QUORUM:
-            raise Unavailable(f"too few stores answer whether {key} exists", hint="run `threefold store status`")
+            raise TooFewStores(f"too few stores answer whether {key} exists")
     return {key: where.unknown for key, where in absent.items()}
 
 

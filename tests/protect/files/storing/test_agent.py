@@ -49,7 +49,7 @@ async def test_confirmed_commits_have_their_files_after_kills_and_restarts():
         write_files(root, {"old/contract.pdf": b"signed"})
         here.configure(more='[[files]]\nname = "attachments"\npath = "uploads"\n')
         agent = here.run("files", "run", log="agent")
-        await agent.wait_for_output("no DRaaS server protects this primary")
+        await agent.wait_for_output("Threefold does not protect this primary")
         await here.protect()
         await agent.wait_for_output("files stored")
         await here.primary.sql("CREATE TABLE attachments (name text)")

@@ -189,7 +189,7 @@ class StandbyManager:
 
     async def _rebuild_after(self, error: ThreefoldError) -> None:
         """Restore the standby from the stores again, because ``error`` shows that it cannot continue."""
-        self._report("rebuilding the standby", level="warning", reason=error.message)
+        self._report("rebuilding the standby", level="warning", **error.for_log())
         self.held_up(f"it is being rebuilt: {error.message}")
         self._prepared, self._rebuild = False, True
         await self._prepare()
@@ -271,7 +271,7 @@ class StandbyManager:
             self.failed(error)
         if error.message != self._last_logged:
             self._last_logged = error.message
-            self._report("the standby does not keep up", level="warning", reason=error.message, hint=error.hint)
+            self._report("the standby does not keep up", level="warning", **error.for_log())
 
     # --- a switch to this site ---
 

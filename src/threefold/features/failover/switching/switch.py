@@ -480,7 +480,7 @@ async def _step(deps: SwitchDeps, switch: Switch, kind: StepKind, **facts: Any) 
 
 def _held_up(deps: SwitchDeps, what: str, error: ThreefoldError) -> None:
     """Log why the switch cannot continue yet, and publish that reason with its hint for the operator."""
-    deps.report(what, level="warning", reason=error.message, hint=error.hint)
+    deps.report(what, level="warning", **error.for_log())
     deps.held_up(f"{what}: {error.message}", error.hint)
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import TooFewStores
 from threefold.kernel.parsing.json_records import Mandatory, reader_of
 from threefold.protect.reports.leader_beacon import check_key_file
 from threefold.storage.stores.beacons import Beacon, Certainty
@@ -85,7 +85,7 @@ async def read_state(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Wat
     """
     copies = await _BEACON.read(stores, keyring)
     if not copies.is_known:
-        raise Unavailable("too few stores answer", hint="run `threefold store status`")
+        raise TooFewStores
     check_key_file(copies.unknown_keys, keyring, len(stores))
     return copies.newest
 

@@ -188,12 +188,7 @@ class _Watcher:
         self._health.trouble = error.message
         if error.message != self._state.trouble:
             self._state.trouble, self._watching = error.message, False
-            self._report(
-                "cannot check for mass changes",
-                level="warning" if temporary else "error",
-                reason=error.message,
-                hint=error.hint,
-            )
+            self._report("cannot check for mass changes", level="warning" if temporary else "error", **error.for_log())
             self._changed.set()
 
     async def _check(self) -> None:

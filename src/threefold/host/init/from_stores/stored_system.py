@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
@@ -97,7 +96,7 @@ def why_unused(given: GivenStore) -> str:
 
 def unreadable(given: GivenStore, answer: Unknown) -> str:
     """Describe a failure by the store's address: its name may be only its position on the command line."""
-    is_refusal = re.search(r"\b40[13]\b", answer.reason) and given.secret is not None
+    is_refusal = answer.status in {401, 403} and given.secret is not None
     key = f" (its key is read from {' and '.join(variables_of(given.name))})" if is_refusal else ""
     return f"{given.address} {answer.reason.removeprefix(given.name).lstrip(': ')}{key}"
 

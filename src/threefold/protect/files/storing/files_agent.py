@@ -22,6 +22,7 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Origin
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import Report, log_event
 from threefold.postgres.host_choice import Superseded
@@ -151,7 +152,8 @@ class Agent:
                     pause = _RECONNECT_S[0]
                     self._wait_for(error.message, error.hint)
                 except ThreefoldError as error:
-                    self._wait_for(error.message, error.hint, serious=isinstance(error, BadInput | Refused))
+                    is_serious = isinstance(error, BadInput | Refused)
+                    self._wait_for(error.message, error.hint, None if is_serious else error.origin or Origin.AGENT)
                     is_successor = isinstance(error, NameTakenError) and began - started < _SUCCESSOR_S
                     if is_successor or self._clock.monotonic() - began > _LONG_ATTEMPT_S:
                         pause = _RECONNECT_S[0]
@@ -211,10 +213,15 @@ class Agent:
             return None
         return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds)
 
-    def _wait_for(self, reason: str, hint: str = "", *, serious: bool = False) -> None:
-        """Note why the agent is not connected, for the beacon, and log the reason if it is a new one."""
-        if reason != self._reason:
-            self._report("waiting", level="error" if serious else "warning", reason=reason, hint=hint)
+    def _wait_for(self, reason: str, hint: str = "", origin: Origin | None = Origin.AGENT) -> None:
+        """Note why the agent is not connected, for the beacon, and log the reason if it is a new one.
+
+        ``origin`` is the part for whose return it waits. Without one, a person has to act.
+        """
+        if reason != self._reason and origin:
+            self._report("waiting", level="warning", reason=reason, hint=hint, origin=origin.value)
+        elif reason != self._reason:
+            self._report("waiting", level="error", reason=reason, hint=hint)
         self._reason = reason
 
     async def _serve(self) -> None:

@@ -72,7 +72,7 @@ class Healer:
             raise
         except ThreefoldError as error:  # ending the keeper would make commits wait
             event = "cannot look for lost files, or store them"
-            log_event(event, level="warning", set=stores.name, reason=error.message, hint=error.hint)
+            log_event(event, level="warning", set=stores.name, **error.for_log())
         return False
 
     async def _heal(self, damage: Damage) -> None:

@@ -18,6 +18,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output.finding import Origin
 from threefold.postgres.hosts import next_primary_dsn, unless_superseded
 from threefold.postgres.replication import stream_messages
 from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
@@ -208,7 +209,8 @@ async def _part(link: ReplicationLink, stores: SetStores) -> int:
                 return leader.part
         await clock.sleep(_LEADER_POLL_S)
     raise Unavailable(
-        "no DRaaS server protects this primary",
+        "Threefold does not protect this primary",
+        origin=Origin.SERVICE,
         hint="files belong to a history of the database: start `threefold protect`, or see `threefold status`",
     )
 

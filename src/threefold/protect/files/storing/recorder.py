@@ -285,7 +285,7 @@ class JournalRecorder:
         try:
             done = await compact(self._set.stores.another())
         except ThreefoldError as error:
-            log_event("cannot write a manifest", level="warning", set=self._set.name, error=error.message)
+            log_event("cannot write a manifest", level="warning", set=self._set.name, **error.for_log())
             await self._primary.clock.sleep(_COMPACTION_RETRY_S)
             return
         # Entries that were sent during the compaction count towards the next one.
