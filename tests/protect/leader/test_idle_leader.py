@@ -27,10 +27,11 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.protect.leader import idle_leader
 from threefold.protect.leader.election import Contender, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.protect.leader.idleness import QUIET_S, Idleness
 from threefold.protect.primary.commit_wait import CommitReport
-from threefold.protect.reports import idle_leader, wake_up
+from threefold.protect.reports import wake_up
 from threefold.protect.reports.leader_beacon import (
     IDLE_PERIOD_S,
     WAKE_POLL_S,

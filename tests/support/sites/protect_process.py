@@ -31,7 +31,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.layout import parse_size, segment_name
 from threefold.protect.components import Components, open_parts
-from threefold.protect.reports.idle_leader import awake_leader
+from threefold.protect.leader.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
 from threefold.recover.folder.marker import MARKER
 from threefold.settings.sections.sections import load

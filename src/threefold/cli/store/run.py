@@ -18,7 +18,7 @@ from threefold.kernel.network.rate_limit import rate_of
 from threefold.kernel.output.words import plural, size
 from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
-from threefold.protect.reports.idle_leader import awake_leader
+from threefold.protect.leader.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, LeaderStatus
 from threefold.settings.no_credentials import UNKNOWN_BUCKET
 from threefold.settings.opened_stores import named_stores

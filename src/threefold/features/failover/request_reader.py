@@ -29,8 +29,8 @@ from threefold.kernel.errors import Refused, ThreefoldError, TooFewStores, Unava
 from threefold.kernel.output.words import duration
 from threefold.postgres.hosts import has_several
 from threefold.protect.components import Components, conninfo_of, site_of
+from threefold.protect.leader.idle_leader import awake_leader
 from threefold.protect.leader.site_paths import data_dir_of
-from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import PERIOD_S, SILENCE_S, LeaderStatus, find_leader, sequence
 from threefold.protect.reports.wake_up import may_wake, next_beacon, wake_by_stores
 from threefold.protect.sites.agent_beacon import wait_for_agent

@@ -64,6 +64,7 @@ from threefold.postgres.hosts import has_several
 from threefold.protect.components import Components, open_unchecked, primary_of
 from threefold.protect.files.wiring.files_rows import coverage_of
 from threefold.protect.guard.guard_wiring import start_marks
+from threefold.protect.leader.idle_leader import wake_for_status
 from threefold.protect.leader.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.primary_judgement import too_few_stores
@@ -71,7 +72,6 @@ from threefold.protect.production.standing import ProductionRole, Standing
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.files_beacon import BeaconSeen
-from threefold.protect.reports.idle_leader import wake_for_status
 from threefold.protect.reports.leader_beacon import LEADER, LeaderStatus, decode_each
 from threefold.protect.reports.store_memory import recall
 from threefold.recover.before.recovery_points import RecoveryPoints, read_recovery_points

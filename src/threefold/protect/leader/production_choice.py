@@ -15,6 +15,7 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.components import Components, active_site_reader, open_parts, open_unchecked, primary_of
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
 from threefold.protect.leader.continuity import other_system
+from threefold.protect.leader.idle_leader import awake_leader
 from threefold.protect.primary.active_site import RESERVE_SESSION, PrimaryAddress
 from threefold.protect.production.open_fork import OpenFork
 from threefold.protect.production.primary_judgement import (
@@ -28,7 +29,6 @@ from threefold.protect.production.server_marks import ServerMarks
 from threefold.protect.production.standing import ProductionRole, Standing, advice, explanation, is_chosen
 from threefold.protect.production.stored_fork import StoredFork
 from threefold.protect.production.succession import next_choice
-from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings

@@ -15,8 +15,8 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.dns import with_addresses
 from threefold.protect.components import Components, active_site_reader
+from threefold.protect.leader.idle_leader import awake_leader
 from threefold.protect.primary.commit_wait import CommitReport, Effect, effect_of
-from threefold.protect.reports.idle_leader import awake_leader
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader, sequence
 from threefold.protect.reports.lost_data import read_integrity
 from threefold.protect.sites.monitor_report import ProbeResult

@@ -1,4 +1,4 @@
-"""Wakes an idle leader for a command, with the login of the settings (wake_up.py)."""
+"""Wakes an idle leader for a command, with the login of the settings (protect/reports/wake_up.py)."""
 
 from __future__ import annotations
 
