@@ -17,10 +17,10 @@ import pytest
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.kernel.output.progress import NoProgress
-from threefold.protect.files.later import bringing as later_restore
-from threefold.protect.files.later import outline as later_outline
-from threefold.protect.files.later import placing as later_placing
-from threefold.protect.files.later.record import restore_left
+from threefold.protect.files.late_restore import bringing as later_restore
+from threefold.protect.files.late_restore import outline as later_outline
+from threefold.protect.files.late_restore import placing as later_placing
+from threefold.protect.files.late_restore.record import restore_left
 from threefold.protect.files.restoring import target_disk as restore_disk
 from threefold.protect.reports.files_beacon import RestoreLeft
 from threefold.recover.files import set_restore

@@ -23,7 +23,7 @@ from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import found_in
 from threefold.postgres.server.process import Server
-from threefold.protect.files.later.record import read_state
+from threefold.protect.files.late_restore.record import read_state
 from threefold.protect.files.wiring.agent_wiring import set_stores
 from threefold.recover.folder.running_mark import is_present, system_id
 from threefold.storage.files.catalogue import open_catalogue

@@ -25,7 +25,7 @@ from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailab
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural
 from threefold.kernel.report import Report
-from threefold.protect.files.later.record import remove_record
+from threefold.protect.files.late_restore.record import remove_record
 from threefold.protect.files.restoring.files_doubts import gap_notes
 from threefold.protect.files.restoring.files_restore import Existing, Restored, lack_of_room, restore_files, sync_files
 from threefold.protect.files.restoring.in_place import stored_as_folders, with_parents

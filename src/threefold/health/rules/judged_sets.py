@@ -8,7 +8,7 @@ from pathlib import Path
 
 from threefold.health.rules.files_condition import Cause, SetCondition, absent_agent, with_restore
 from threefold.kernel.errors import Refused
-from threefold.protect.files.later.record import restore_left
+from threefold.protect.files.late_restore.record import restore_left
 from threefold.protect.files.restoring.hold import check_hold, hold_file
 from threefold.protect.reports.files_beacon import WantedSet
 from threefold.settings.sections.sections import Settings

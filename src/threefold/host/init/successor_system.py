@@ -45,7 +45,7 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.words import together
 from threefold.kernel.parsing import text_file
-from threefold.protect.files.later.record import read_state
+from threefold.protect.files.late_restore.record import read_state
 from threefold.protect.files.restoring.hold import hold_file, read_hold
 from threefold.settings.deployment_reader import ownership_of
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials, store_argument, variables_of

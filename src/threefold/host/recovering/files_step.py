@@ -18,7 +18,7 @@ from threefold.kernel.output.remedy import FreeText, Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.applications.known_applications import may_lack_files
 from threefold.protect.components import Components
-from threefold.protect.files.later.outline import outline_of_large_set
+from threefold.protect.files.late_restore.outline import outline_of_large_set
 from threefold.protect.files.restoring.hold import RestoreHold, hold_file, read_hold, restored_to, write_hold
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet

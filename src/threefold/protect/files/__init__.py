@@ -7,5 +7,5 @@ versions that belong to it (storage/files/choice.py).
 
 Read `storing` first, which is the agent. `watching` tells it what has changed, and it reads the files with `sources`.
 `reporting` says what is not protected, and `rows` which files the database refers to. `restoring` brings a set back,
-and `later` does that while the application already runs.
+and `late_restore` does that while the application already runs.
 """

@@ -33,9 +33,9 @@ from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural, shown_path
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.server.data_folders import links
-from threefold.protect.files.later import bringing as later_restore
-from threefold.protect.files.later.placing import can_place_in
-from threefold.protect.files.later.record import RecordWriter, State, read_state, remove_record
+from threefold.protect.files.late_restore import bringing as later_restore
+from threefold.protect.files.late_restore.placing import can_place_in
+from threefold.protect.files.late_restore.record import RecordWriter, State, read_state, remove_record
 from threefold.protect.files.reporting.retired import began_us, retired_sets
 from threefold.protect.files.restoring.files_doubts import doubts_of
 from threefold.protect.files.restoring.files_restore import Existing, Restored, restore_files

@@ -22,7 +22,7 @@ from tests.support.storage.files import Keeping, memory_set, stored_contents, wr
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import next_poll
 from threefold.kernel.errors import Fenced, NotFound
-from threefold.protect.files.later.record import PathMark, RecordWriter, State
+from threefold.protect.files.late_restore.record import PathMark, RecordWriter, State
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.keeper import Keeper
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet

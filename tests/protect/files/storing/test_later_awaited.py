@@ -16,8 +16,8 @@ from tests.support.storage.files import Keeping, keeping, memory_set, store_fold
 from tests.support.storage.written_versions import found_in
 from tests.support.waiting import until
 from threefold.kernel.output.progress import NoProgress
-from threefold.protect.files.later import bringing as later_restore
-from threefold.protect.files.later.record import RecordWriter, State, remove_record
+from threefold.protect.files.late_restore import bringing as later_restore
+from threefold.protect.files.late_restore.record import RecordWriter, State, remove_record
 from threefold.protect.files.restoring.hold import RestoreHold, check_hold, write_hold
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue

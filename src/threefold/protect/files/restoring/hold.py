@@ -4,7 +4,7 @@ An application that was installed again has an almost empty folder and a new key
 newest state: the deletion of every file. So `recover` writes a hold for each set, next to the settings, before the
 successor starts. It ends when the recovered files are at the set's path, or when a person deletes its file.
 With `recover --files-later`, it ends as soon as the path has the record by which the agent knows the files that are
-still to come (later/record.py).
+still to come (late_restore/record.py).
 
 It applies only to later timelines than the replayed one, so it never stops the agent of the old primary.
 """

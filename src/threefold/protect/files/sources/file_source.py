@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 from threefold.storage.files.file_version import Kind
 
-# The two folders that an unfinished restore has in a set's root (later/record.py). They belong to no set.
+# The two folders that an unfinished restore has in a set's root (late_restore/record.py). They belong to no set.
 LATER_RECORD: Final = b".threefold-restore"
 LATER_STAGING: Final = LATER_RECORD + b"-files"
 

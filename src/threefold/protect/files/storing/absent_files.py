@@ -10,9 +10,9 @@ same volume, which a deployment may have put there, and where a new identity is 
 fail-over, and in a set whose journal has no identities yet. Where a file system has no usable identity, all have to be
 missing.
 
-A file that an unfinished restore has yet to bring (later/record.py) is *awaited*, and is no reason for a hold. It is
-missing, but not deleted, and so stays the current version in the stores. A second recovery gives it, and prune keeps
-it. A path stops being awaited when the restore has placed it, or when the agent has stored a version that the
+A file that an unfinished restore has yet to bring (late_restore/record.py) is *awaited*, and is no reason for a hold.
+It is missing, but not deleted, and so stays the current version in the stores. A second recovery gives it, and prune
+keeps it. A path stops being awaited when the restore has placed it, or when the agent has stored a version that the
 application wrote there. From then on, a missing file is a deleted one.
 
 A placed file that is still as the restore left it has its content in the stores already. The agent reads it only after
@@ -35,7 +35,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from threefold.protect.files.later.record import PathMark, PathMarks, fingerprint, read_marks, read_state, restore_left
+from threefold.protect.files.late_restore.record import (
+    PathMark,
+    PathMarks,
+    fingerprint,
+    read_marks,
+    read_state,
+    restore_left,
+)
 from threefold.protect.files.reporting.gaps import Missing
 from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.folder_source import FolderSource

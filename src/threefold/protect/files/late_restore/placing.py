@@ -22,7 +22,14 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.protect.files.later.record import OPEN_FOLDER, PathMark, RecordWriter, State, fingerprint, staged_mark
+from threefold.protect.files.late_restore.record import (
+    OPEN_FOLDER,
+    PathMark,
+    RecordWriter,
+    State,
+    fingerprint,
+    staged_mark,
+)
 from threefold.protect.files.restoring import target_disk
 from threefold.protect.files.restoring.restore_result import PathTally, Restored
 from threefold.protect.files.restoring.target_attributes import AttributeWriter, OwnerMapping

@@ -28,8 +28,8 @@ from typing import Final, TypeVar
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural
-from threefold.protect.files.later.placing import Placer, staged_name, staging_lost
-from threefold.protect.files.later.record import OPEN_FOLDER, PathMark, RecordWriter, State
+from threefold.protect.files.late_restore.placing import Placer, staged_name, staging_lost
+from threefold.protect.files.late_restore.record import OPEN_FOLDER, PathMark, RecordWriter, State
 from threefold.protect.files.restoring.files_restore import Existing, restore_files, sync_files
 from threefold.protect.files.restoring.restore_result import PathTally, Restored
 from threefold.protect.files.restoring.restore_room import free_bytes
