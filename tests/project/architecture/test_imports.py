@@ -63,7 +63,10 @@ def test_a_large_part_is_imported_only_by_the_commands_that_run_it(module: str) 
 @pytest.mark.parametrize(
     ("program", "libraries"),
     [
-        ("up.resident_up", "psycopg|pydantic|obstore|cryptography|typer|uvloop"),
+        *(  # the printer comes with the pickled state
+            (each, "psycopg|pydantic|obstore|cryptography|typer|uvloop")
+            for each in ("up.resident_up", "up.log_printer")
+        ),
         ("console.asleep", "asyncio|rich|typer|psutil"),
         *(
             (each, "rich|prometheus_client|starlette")

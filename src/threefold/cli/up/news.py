@@ -11,7 +11,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.health.rules.protection import says_more
 from threefold.kernel.output import state_events
 from threefold.kernel.output.finding import Origin
 
@@ -66,7 +65,7 @@ class News:
         if event == state_events.ERASED:
             return NewsLine(f"{reason}\nhint: {fields.get('hint', '')}")
         if event == state_events.STORE_FAILED:
-            why = f" ({reason})" if says_more(store, reason) else ""
+            why = f" ({reason})" if reason else ""
             return NewsLine(f"store {store} is unavailable{why}")
         if event == state_events.STORE_RETURNED:
             return NewsLine(f"store {store} is available again", is_fault=False)

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Any
 
 from threefold.health.monitor.system_condition import SystemCondition
 from threefold.health.rules.causes import events_of, what_happened
+from threefold.health.rules.protection import says_more
 from threefold.kernel.output import state_events
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.report import Report
@@ -72,6 +74,7 @@ class StateLog:
             worked = self._stores_work.get(name)
             self._stores_work[name] = not problem
             if problem and (worked or ends_outage):
-                self._report(state_events.STORE_FAILED, level="warning", store=name, reason=problem)
+                facts: dict[str, Any] = {"reason": problem} if says_more(name, problem) else {}
+                self._report(state_events.STORE_FAILED, level="warning", store=name, **facts)
             elif not problem and not worked and not ends_outage:
                 self._report(state_events.STORE_RETURNED, store=name)
