@@ -128,7 +128,8 @@ def of_outage_end(endings: Sequence[Finding], remaining: Sequence[Finding]) -> A
     """Word the end of an outage. An ending that has a remedy, as after a fail-over, needs the reader's attention."""
     caveats = [each for each in endings if each.remedy and each.kind == "guard"]
     if any(map(is_grave, remaining)):
-        happened, meaning = "the outage is over, but another fault is not", ["Users can save."]
+        happened = "the outage is over, but another fault is not"
+        meaning = ["Users can save."]
     else:
         happened = "the outage is over, and new changes are protected again"
         meaning = ["Users can save, and their new work reaches the stores."]

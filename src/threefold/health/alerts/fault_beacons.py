@@ -63,16 +63,19 @@ class SenderLock:
 
     async def acquire(self, access: StoreAccess) -> bool:
         """Returns False if another process sends now."""
-        found, now = await self._read(access), access.clock.monotonic()
+        found = await self._read(access)
+        now = access.clock.monotonic()
         if found > self._claim:
-            self._claim, self._seen_at = found, now
+            self._claim = found
+            self._seen_at = now
         if self._is_held_by_another() and now - self._seen_at < _LOCK_EXPIRY_S:
             return False
         await self._write(access, _Claim(self._claim.number + 1, self._owner, this_machine(), os.getpid()))
         await access.clock.sleep(_LOCK_WAIT_S)
         found = await self._read(access)
         if found.number >= self._claim.number:
-            self._claim, self._seen_at = found, now
+            self._claim = found
+            self._seen_at = now
         return self._claim.owner == self._owner
 
     async def release(self, access: StoreAccess) -> None:

@@ -47,7 +47,8 @@ class Heartbeat:
             await clock.sleep(_POLL_S)
             if clock.monotonic() - called_at < self._interval_s or (found := findings()) is None:
                 continue
-            called_at, before = clock.monotonic(), self.failure
+            called_at = clock.monotonic()
+            before = self.failure
             try:
                 await call_heartbeat(self._url() or "", found)
                 self.failure = ""

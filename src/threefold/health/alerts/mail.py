@@ -109,7 +109,9 @@ class MailServer:
 
     def _compose(self, recipient: str, message: Message, now: datetime) -> EmailMessage:
         mail = EmailMessage()
-        mail["From"], mail["To"], mail["Date"] = f"Threefold <{self.sender}>", recipient, format_datetime(now)
+        mail["From"] = f"Threefold <{self.sender}>"
+        mail["To"] = recipient
+        mail["Date"] = format_datetime(now)
         # The name of a database can contain line breaks, also as an encoded word (RFC 2047).
         mail["Subject"] = "[Threefold] " + " ".join(message.subject.replace("=?", "= ?").split())
         mail["Message-ID"] = f"<{message.id}@{self.sender.rpartition('@')[2]}>"

@@ -116,7 +116,7 @@ def _single_message(system: str, entry: FaultEntry) -> Message:
 
 def trial_message(system: str, message_id: str, host: str) -> Message:
     text = f"{system}: this is a test of the alerts, sent by Threefold on {host}. No action is needed."
-    return Message(message_id, "test", system, f"{system}: test message", text, {})
+    return Message(id=message_id, event="test", system=system, subject=f"{system}: test message", text=text, facts={})
 
 
 def _moment(at: datetime) -> str:

@@ -41,7 +41,8 @@ def findings_by_config() -> dict[str, list[Finding]]:
 def _findings(cluster: Cluster) -> Iterator[Finding]:
     names = f"{cluster.version} {cluster.config.name}"
     for setting, name in RULE_FILES.items():
-        file, in_force = cluster.config / name, cluster.data_dir / name
+        file = cluster.config / name
+        in_force = cluster.data_dir / name
         if file.is_symlink() or not file.exists() or cluster.own_setting(setting) != str(in_force):
             continue
         yield Finding(

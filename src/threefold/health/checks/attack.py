@@ -37,7 +37,8 @@ async def check_erased(context: Context) -> list[Finding]:
 
 async def check_keeping(context: Context) -> list[Finding]:
     """Probe what each store keeps, and pass the answers to the leader's beacon and to this machine's memory."""
-    settings, leader = context.settings, await _last_leader(context)
+    settings = context.settings
+    leader = await _last_leader(context)
     if leader:
         await asyncio.to_thread(remember, settings, epoch=leader.epoch)
     members = [store for store in settings.store if store.name in context.parts.stores]

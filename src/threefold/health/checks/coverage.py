@@ -71,7 +71,14 @@ async def survey(
     uncovered = await find_uncovered(coverage, found.applications)
     gaps = (*uncovered.gaps, *coverage.missing_keys(found.applications), *coverage.files_elsewhere(counted))
     limits = written_after_row(found.applications) if coverage.sets else []
-    return CoverageSurvey(found.applications, found.unseen, counted, gaps, (*limits, *uncovered.notes), found.silent)
+    return CoverageSurvey(
+        applications=found.applications,
+        unseen=found.unseen,
+        counted=counted,
+        gaps=gaps,
+        notes=(*limits, *uncovered.notes),
+        silent=found.silent,
+    )
 
 
 async def check_sets(context: Context) -> list[Finding]:

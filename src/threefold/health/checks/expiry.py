@@ -14,7 +14,8 @@ from threefold.settings.sections.sections import Settings
 
 async def check_forecast(context: Context) -> list[Finding]:
     """Return the warnings of the forecast (forecast.py), and name what did not answer."""
-    primary, certificates = context.primary(), _certificates(context.settings)
+    primary = context.primary()
+    certificates = _certificates(context.settings)
     found = await read_forecast(
         primary,
         certificates,

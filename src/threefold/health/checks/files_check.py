@@ -52,11 +52,13 @@ async def check_files(parts: Components, dsn: str | None, site: str) -> list[Fin
 async def _check_set(
     parts: Components, files: FileSet, dsn: str | None, site: str
 ) -> tuple[list[Finding], tuple[FolderSurvey, SetStatus | None] | None]:
-    settings, name = parts.settings, f"files {files.name}"
+    settings = parts.settings
+    name = f"files {files.name}"
     agent, _ = await find_agent(parts.stores, parts.keyring, files.standby)
     agent = agent if agent and agent.state == "running" else None
     status = next((each for each in agent.sets if each.name == files.name), None) if agent else None
-    root, survey = _root(settings, site, files), None
+    root = _root(settings, site, files)
+    survey = None
     if (reason := _not_here(files, agent)) or root is None:
         findings = [
             Finding(
@@ -69,8 +71,17 @@ async def _check_set(
         ]
     else:
         waits = files.wait and settings.source is None
-        exclude, secret = all_excluded(settings, files, root), tuple(withheld(settings, files, root))
-        local = LocalSet(files.name, root, exclude, waits, _server_folders(settings), secret, files.owners)
+        exclude = all_excluded(settings, files, root)
+        secret = tuple(withheld(settings, files, root))
+        local = LocalSet(
+            name=files.name,
+            root=root,
+            exclude=exclude,
+            waits=waits,
+            servers=_server_folders(settings),
+            withheld=secret,
+            owners=files.owners,
+        )
         local = replace(
             local, follow=files.follow, accept=settings.system.accept, others=_others(settings, site, files)
         )

@@ -75,7 +75,14 @@ async def read_primary_outlook(dsn: str, timeout_s: float) -> PrimaryOutlook:
         (row,) = await link.rows(_OUTLOOK)
     free = await asyncio.to_thread(_free_bytes, row["folder"], row["started"]) if row["folder"] else None
     slots = [Slot(*each) for each in row["slots"]]
-    return PrimaryOutlook(row["role"], row["expires_s"], slots, row["max_wal_bytes"], row["rate"] or 0.0, free)
+    return PrimaryOutlook(
+        role=row["role"],
+        expires_s=row["expires_s"],
+        slots=slots,
+        max_wal_bytes=row["max_wal_bytes"],
+        wal_per_second=row["rate"] or 0.0,
+        free=free,
+    )
 
 
 async def _of_primary(primary: PrimaryAddress, timeout_s: float, leader_is_elsewhere: bool | None) -> Forecast:
@@ -159,12 +166,15 @@ async def _presented(url: str, primary: PrimaryAddress) -> bytes:
     The certificate is not verified, because nothing but the handshake is sent.
     """
     if url:
-        host, port = urlsplit(url).hostname or "", urlsplit(url).port or 443
+        host = urlsplit(url).hostname or ""
+        port = urlsplit(url).port or 443
     else:
         server = conninfo_to_dict(await primary_dsn(primary.dsn))
-        host, port = str(server.get("host") or server.get("hostaddr") or ""), int(str(server.get("port") or 5432))
+        host = str(server.get("host") or server.get("hostaddr") or "")
+        port = int(str(server.get("port") or 5432))
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.check_hostname = False
+    context.verify_mode = ssl.CERT_NONE
     reader, writer = await asyncio.open_connection(host, port)
     try:
         if not url:

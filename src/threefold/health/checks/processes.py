@@ -60,7 +60,8 @@ class SettingsInUse:
 
     async def check(self) -> list[Finding]:
         """Return a finding for each service that needs a restart, or one that says that a start would fail."""
-        parts, file = self._context.parts, self._context.file
+        parts = self._context.parts
+        file = self._context.file
         if file is None:
             return []
         try:
@@ -69,10 +70,12 @@ class SettingsInUse:
             cause = f"the settings or a secret cannot be used ({error.message})"
             unusable = Finding(UNUSABLE, Severity.WARNING, cause, error.hint, "Threefold would fail at its next start")
             return [unusable, Finding(OUTDATED, Severity.UNKNOWN, cause)]
-        present, now = (settings, keyring.key_id, keyring.newest), parts.clock.monotonic()
+        present = (settings, keyring.key_id, keyring.newest)
+        now = parts.clock.monotonic()
         if present != self._compared or (self._outdated and now - self._read_at > _REREAD_S):
             self._outdated = await self._outdated_services(file, keyring)
-            self._compared, self._read_at = present, now
+            self._compared = present
+            self._read_at = now
         self._outdated = {process: found for process, found in self._outdated.items() if runs_here(process)}
         own = fingerprints("protect", parts.settings, parts.keyring)
         changes = _differences("protect", own, fingerprints("protect", settings, keyring), parts.settings)
@@ -94,7 +97,8 @@ class SettingsInUse:
     async def _outdated_services(self, file: SettingsFile, keyring: Keyring) -> dict[KnownProcess, Finding]:
         found = {}
         for process in await self._context.parts.registry.processes():
-            used, present = dict(process.uses), fingerprints(process.role, file.newest, keyring)
+            used = dict(process.uses)
+            present = fingerprints(process.role, file.newest, keyring)
             is_comparable = used and process.version == version() and used[FOLDER] == present[FOLDER]
             if not is_comparable or not runs_here(process) or pid_of(process) == str(os.getpid()):
                 continue

@@ -51,9 +51,11 @@ async def lasting_failure(test: Callable[[], None], context: Context) -> str:
 
 def _finding(kind: str, receiver: str, reason: str, remedy: str) -> Finding:
     if receiver == "heartbeat":
-        cause, consequence = f"cannot call the heartbeat ({reason})", "its receiver cannot tell a disaster from this"
+        cause = f"cannot call the heartbeat ({reason})"
+        consequence = "its receiver cannot tell a disaster from this"
         if remedy == REMEDY:
             remedy = Remedy("check its monitor; ", Command("alerts set").quoted, " changes its URL")
     else:
-        cause, consequence = f"cannot send alerts to {receiver} ({reason})", _CONSEQUENCE
+        cause = f"cannot send alerts to {receiver} ({reason})"
+        consequence = _CONSEQUENCE
     return Finding(f"{kind}/{receiver}", Severity.WARNING, cause, remedy, consequence, subject="alerts")

@@ -38,9 +38,11 @@ def site_finding(settings: Settings) -> Finding | None:
     if len(stores) == 1:
         effect = f"if the {place} is lost, both other stores are needed"
         return Finding(KIND, Severity.NOTE, f"{stores[0].name} is {where}", consequence=effect, subject=SUBJECT)
-    who, surplus = "all three stores", "two of them by stores"
+    who = "all three stores"
+    surplus = "two of them by stores"
     if len(stores) == QUORUM:
-        who, surplus = f"{stores[0].name} and {stores[1].name}", "one of them by a store"
+        who = f"{stores[0].name} and {stores[1].name}"
+        surplus = "one of them by a store"
     effect = (
         "they survive a mistake or the loss of the database, but not the loss of this "
         f"{place} (fire, theft, an attacker)"

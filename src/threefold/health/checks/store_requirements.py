@@ -51,7 +51,8 @@ async def check_locks(context: Context) -> list[Finding]:
     """Check that the credentials of `threefold protect` cannot delete locked objects."""
     parts = context.parts
     settings = parts.settings
-    names, period = settings.locked_stores, settings.locks.period
+    names = settings.locked_stores
+    period = settings.locks.period
     proofs = await asyncio.gather(*(probe_lock(parts.stores[name], parts.clock) for name in names))
     findings = [
         Finding(
@@ -111,6 +112,7 @@ async def _wrapped_copies(parts: Components) -> list[Finding]:
     if len(answers) < QUORUM:
         cause = "unknown whether the stores hold a wrapped copy of the key: too few answer"
         return [Finding("wrapped-key-unchecked", Severity.WARNING, cause, subject="key for recovery")]
-    cause, effect = "the stores hold no wrapped copy of the key", "if this machine is lost, so is the key"
+    cause = "the stores hold no wrapped copy of the key"
+    effect = "if this machine is lost, so is the key"
     remedy = Remedy("set [keys] wrapped (", ManualPage("docs/howto/keep-the-key.md"), ")")
     return [Finding("wrapped-key", Severity.WARNING, cause, remedy, effect, subject="key for recovery")]

@@ -26,7 +26,8 @@ _TABLES: Final = (
 
 async def check_databases(context: Context) -> list[Finding]:
     """Look into each database with a short session, and return the findings about its unlogged tables."""
-    dsn, found = context.primary().dsn, []
+    dsn = context.primary().dsn
+    found = []
     # The alert needs two looks: an import often has such a table for a short time.
     delay_s = 1.5 * context.settings.alerts.refresh.total_seconds()
     async with read_only_session(dsn, timeout_s=context.timeout_s) as sql:
@@ -57,9 +58,9 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
             name,
             Severity.WARNING,
             cause,
-            remedy,
-            consequence,
-            "unlogged tables",
+            remedy=remedy,
+            consequence=consequence,
+            subject="unlogged tables",
             min_delay_s=delay_s,
             traits=(Trait.NAMES_ACCEPT,),
         )

@@ -33,7 +33,8 @@ def judge_cluster(facts: Facts, *, sync: bool, us: str, awaited: Sequence[str] =
     ``sync`` is false for durability ``async``. ``us`` is the DRaaS server's standby name, and ``awaited`` has the files
     agents that commits are meant to wait for.
     """
-    manager, broken = facts.manager, Severity.CRITICAL if sync else Severity.WARNING
+    manager = facts.manager
+    broken = Severity.CRITICAL if sync else Severity.WARNING
     findings = [*_writable(facts), *(each for node in facts.nodes for each in _node(facts, node, us, broken))]
     if manager is None:
         return findings
@@ -86,7 +87,8 @@ def one_address(manager: Manager, host: str) -> str:
 
 def _addresses(facts: Facts, manager: Manager) -> Iterator[Finding]:
     """Warn if the connection string does not reach every node that the manager may promote."""
-    nodes, name = facts.nodes, "nodes"
+    nodes = facts.nodes
+    name = "nodes"
     if len(nodes) == 1:
         if cause := one_address(manager, nodes[0].name):
             service = f"-- in threefold.toml, in [system] dsn: host={manager.cluster}-rw.NAMESPACE.svc"
@@ -183,7 +185,8 @@ def _awaited(names: str, us: str) -> set[str]:
 
 def _difference(facts: Facts, node: NodeFacts, name: str, severity: Severity) -> Finding:
     """Build the finding that the setting ``name`` differs between a replica and the primary, with its remedy."""
-    value, manager = facts.settings[name], facts.manager
+    value = facts.settings[name]
+    manager = facts.manager
     cause = f"{name} is {node.settings[name]!r} on this replica, and {value!r} on the primary"
     effect = "after its promotion, commits do not wait for all that they wait for now" if name == NAMES else ""
     if manager is None:

@@ -78,7 +78,8 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], Fold
 
     Returns the findings, and the survey of the files, which is None if the path could not be read.
     """
-    name, until = f"files {files.name}", clock.monotonic() + _SURVEY_S
+    name = f"files {files.name}"
+    until = clock.monotonic() + _SURVEY_S
 
     def look() -> tuple[list[Finding], FolderSurvey]:
         """Walk the set and derive its findings. This blocks, so it runs in a thread."""
@@ -98,7 +99,8 @@ async def check_path(files: LocalSet, clock: Clock) -> tuple[list[Finding], Fold
         async with asyncio.timeout(_TIMEOUT_S):
             return await asyncio.wrap_future(in_own_thread(look))
     except TimeoutError:
-        cause, remedy = f"{_path(files.root)} does not answer", "check its file system"
+        cause = f"{_path(files.root)} does not answer"
+        remedy = "check its file system"
     except FileNotFoundError:
         cause = f"{_path(files.root)} not found on this host"
         remedy = Remedy(
@@ -116,7 +118,9 @@ def _servers(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     Storing such a folder changes it, without end. The survey cannot recognise a folder that this user may not read, so
     the known folders in ``files.servers`` are checked too.
     """
-    root, excluded, inside = files.root.resolve(), excluding(files.exclude), dict(found.servers)
+    root = files.root.resolve()
+    excluded = excluding(files.exclude)
+    inside = dict(found.servers)
     for folder, kind in files.servers.items():
         if (real := folder.resolve()).is_relative_to(root) and os.path.lexists(real):
             parts = [os.fsencode(each) for each in real.relative_to(root).parts]
@@ -136,7 +140,8 @@ def _servers(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
 
 def _contents(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     """Report how many files the set has, or warn if it has none or some are unreadable."""
-    name, root = f"files {files.name}", _path(files.root)
+    name = f"files {files.name}"
+    root = _path(files.root)
     if found.unreadable.count:
         cause = f"user {_user()} cannot read {_some(found.unreadable, 'path')}"
         yield Finding(
@@ -163,7 +168,10 @@ def _contents(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
 
 def _links(files: LocalSet, found: FolderSurvey) -> Iterator[Finding]:
     """Report symbolic links that lead out of the set, and entries of the setting `follow` that are no links."""
-    name, key, accepted, others = f"files {files.name}", f"link:{files.name}/", Examples(), Examples()
+    name = f"files {files.name}"
+    key = f"link:{files.name}/"
+    accepted = Examples()
+    others = Examples()
     to_follow = list(files.follow)
     for link in files.follow:
         if not os.path.islink(files.root / link):  # noqa: PTH114 - it raises no error
@@ -237,7 +245,8 @@ def check_watches(sets: Sequence[tuple[FolderSurvey, SetStatus | None]]) -> Iter
     Each set's survey comes with its agent's report, whose count replaces an unfinished one.
     """
     counts = [_count_watches(*each) for each in sets]
-    folders, complete = sum(count for count, _ in counts), all(is_whole for _, is_whole in counts)
+    folders = sum(count for count, _ in counts)
+    complete = all(is_whole for _, is_whole in counts)
     if (limit := watch_limit()) is None or (complete and not folders):
         return
     counted = f"{'' if complete else 'more than '}{plural(folders, 'folder')}"
@@ -302,7 +311,8 @@ async def check_query(
 
     With ``root``, also look there for the files that the query's first rows refer to.
     """
-    title, folder = f"references of {name}", None if root is None else ReferencedFolder(root, follow=follow)
+    title = f"references of {name}"
+    folder = None if root is None else ReferencedFolder(root, follow=follow)
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:

@@ -62,7 +62,8 @@ def survey(
     ``follow`` is the set's setting of that name, and ``others`` has the paths of the other sets of this host. Raises
     OSError if the root is absent or cannot be reached.
     """
-    base, found = os.fsencode(root.resolve()), FolderSurvey()
+    base = os.fsencode(root.resolve())
+    found = FolderSurvey()
     if not stat.S_ISDIR((info := root.stat()).st_mode):
         _add_file(found, base, b".", info)
         return found

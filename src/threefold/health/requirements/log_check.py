@@ -137,7 +137,9 @@ def _of_failed_read(error: ThreefoldError) -> Finding:
     if isinstance(error, Damaged) and not isinstance(error, UnknownMasterKey):
         cause = f"the log is unreadable ({error.message})"
         remedy = Remedy("run ", Command("store scrub").quoted, ", and then see ", Command("status").quoted)
-        return Finding("data-lost/log", Severity.CRITICAL, cause, remedy, "a recovery would fail", _NAME)
+        return Finding(
+            "data-lost/log", Severity.CRITICAL, cause, remedy=remedy, consequence="a recovery would fail", subject=_NAME
+        )
     unchecked = error.as_finding("log-unchecked", Severity.WARNING, subject=_NAME)
     return unchecked.within("unknown whether the primary continues the log: ")
 
@@ -192,7 +194,9 @@ async def _decide(
             membership=log.membership,
             primary_resends=True,
         )
-        comparison = LogComparison(stores, log, keyring, clock, link, primary.dsn, gate=gate)
+        comparison = LogComparison(
+            stores=stores, log=log, keyring=keyring, clock=clock, link=link, dsn=primary.dsn, gate=gate
+        )
         decision = await compare(driver, scope, comparison)
         found = comparison.found
         heirs = tuple(each for each in current_heirs(found) if each.switch >= switch) if found else ()

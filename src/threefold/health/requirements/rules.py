@@ -103,7 +103,8 @@ def _primary(facts: Facts) -> Iterator[Finding]:
 
 def _rights(facts: Facts) -> Iterator[Finding]:
     """Check that our role may replicate, has pg_monitor, and may read the rules of pg_hba.conf."""
-    role, who = identifier(facts.role), facts.role
+    role = identifier(facts.role)
+    who = facts.role
     yield _finding(
         facts.replication, "role", f"{who} may replicate", f"{who} may not replicate", f"ALTER ROLE {role} REPLICATION;"
     )
@@ -159,8 +160,10 @@ def _commits_wait(
 
     It also warns if commits wait for a standby of ours that is not connected.
     """
-    name, names = "synchronous_standby_names", facts.settings["synchronous_standby_names"]
-    listed, streams = listed_standbys(names), _streams(facts, us)
+    name = "synchronous_standby_names"
+    names = facts.settings["synchronous_standby_names"]
+    listed = listed_standbys(names)
+    streams = _streams(facts, us)
     wanted = names_remedy(facts, agents, us)
     replaced = advice.replaced_standbys(
         facts.manager, names, advice.standby_names(facts.manager, agents, current=names, us=us)
@@ -288,7 +291,8 @@ _ASYNC = {
 
 def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
     """Check that synchronous_commit suits the durability, on the server and in each role's or database's override."""
-    name, wanted = "synchronous_commit", "on" if sync else "remote_write"
+    name = "synchronous_commit"
+    wanted = "on" if sync else "remote_write"
     known = (_SYNC if sync else _ASYNC) | {
         "remote_apply": (Severity.CRITICAL, _HANGS),
         "local": (Severity.CRITICAL, _LOCAL),
@@ -316,7 +320,8 @@ def _checksums_remedy(facts: Facts) -> str:
     tool = facts.manager.tool if facts.manager else None
     if tool is Tool.CLOUDNATIVEPG:
         return "-- only a new Cluster can have them: spec.bootstrap.initdb.dataChecksums"
-    folder, programs = facts.settings.get("data_directory", ""), ""
+    folder = facts.settings.get("data_directory", "")
+    programs = ""
     if re.search(r"\((Debian|Ubuntu) ", facts.settings["server_version"]):
         programs = f"/usr/lib/postgresql/{facts.major}/bin/"
     elif folder.startswith(f"/var/lib/pgsql/{facts.major}/"):
@@ -347,7 +352,8 @@ def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
 
 def _slot_and_link(facts: Facts) -> Iterator[Finding]:
     """Check wal_sender_timeout, and the settings that limit how long our replication slot keeps its WAL."""
-    name, timeout_ms = "wal_sender_timeout", int(facts.settings.get("wal_sender_timeout", -1))
+    name = "wal_sender_timeout"
+    timeout_ms = int(facts.settings.get("wal_sender_timeout", -1))
     if timeout_ms < 0:
         cause = "the server's value is unknown, because the role overrides it"
         yield Finding(
@@ -361,7 +367,8 @@ def _slot_and_link(facts: Facts) -> Iterator[Finding]:
         yield _set(facts, name, Severity.WARNING, f"{timeout_ms} ms: a short delay ends the stream", "60s")
     else:
         yield Finding(slug(name), Severity.OK, f"{timeout_ms // 1000} s", subject=name)
-    name, keep_mb = "max_slot_wal_keep_size", int(facts.settings["max_slot_wal_keep_size"])
+    name = "max_slot_wal_keep_size"
+    keep_mb = int(facts.settings["max_slot_wal_keep_size"])
     if keep_mb < 0:
         cause = "no limit: while Threefold is down, WAL fills the primary's disk; choose a size that it can spare"
         yield _set(facts, name, Severity.WARNING, cause, "50GB")
@@ -467,7 +474,14 @@ def _finding(good: bool, name: str, fine: str, cause: str, remedy: str, *, warni
     """
     if good:
         return Finding(slug(name), Severity.OK, fine, subject=name)
-    return Finding(slug(name), Severity.WARNING if warning else Severity.CRITICAL, cause, remedy, warning, name)
+    return Finding(
+        slug(name),
+        Severity.WARNING if warning else Severity.CRITICAL,
+        cause,
+        remedy=remedy,
+        consequence=warning,
+        subject=name,
+    )
 
 
 def _set(facts: Facts, name: str, severity: Severity, text: str, value: str, *, restart: bool = False) -> Finding:
@@ -477,7 +491,7 @@ def _set(facts: Facts, name: str, severity: Severity, text: str, value: str, *, 
     """
     cause, _, effect = text.partition(": ")
     remedy = advice.change(facts.manager, {name: value}, restart=restart)
-    return Finding(slug(name), severity, cause, remedy, effect, name)
+    return Finding(slug(name), severity, cause, remedy=remedy, consequence=effect, subject=name)
 
 
 def _overridden(override: Override, severity: Severity, text: str) -> Finding:

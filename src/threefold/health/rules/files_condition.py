@@ -129,7 +129,8 @@ def slow_file_note(condition: SetCondition) -> Finding | None:
     """Name the files of a set that slow the commits, with the whole line of the settings that leaves them out."""
     if not (condition.synchronous and condition.status and condition.status.busy_files):
         return None
-    wanted, files = condition.wanted, condition.status.busy_files
+    wanted = condition.wanted
+    files = condition.status.busy_files
     patterns = dict.fromkeys([*wanted.exclude, *(pattern for each in files for pattern in each.exclude)])
     # Only a side file of SQLite has several patterns. Its condition is the strictest.
     strictest = max(files, key=lambda each: len(each.exclude))

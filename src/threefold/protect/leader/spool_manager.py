@@ -364,7 +364,9 @@ class SpoolManager:
         async with self._lock:
             if spool is None:
                 at = self._clock.now().isoformat(timespec="seconds")
-                declaration = Declaration(epoch, timeline, settled, at, self._host, self._switch)
+                declaration = Declaration(
+                    epoch=epoch, timeline=timeline, start=settled, at=at, host=self._host, switch=self._switch
+                )
                 try:
                     spool = self.spool = await asyncio.to_thread(SpoolFile.begin, self._place.path, log, declaration)
                 except OSError as error:  # commits wait, as without a spool, and the caller tries again

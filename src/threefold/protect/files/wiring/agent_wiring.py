@@ -88,7 +88,8 @@ async def _unless_held(where: Where, parts: Components, sets: Sequence[Protected
 
     Raises Refused while a set's path lacks the recovered files of this primary (protect/files/restoring/hold.py).
     """
-    dsn, settings = await where(), parts.settings
+    dsn = await where()
+    settings = parts.settings
     paths = {hold_file(settings.folder, settings.system.name, each.name): Path(each.location) for each in sets}
     if dsn is None or not any(map(os.path.lexists, paths)):
         return dsn
@@ -111,12 +112,21 @@ async def _unless_held(where: Where, parts: Components, sets: Sequence[Protected
 def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, store_all: bool) -> ProtectedSet:
     """Build one set. ``roots``: the path of each set of its agent."""
     stores = set_stores(parts, each.name, lambda text: log_event(text, level="warning", set=each.name))
-    scan_s, accept, root = each.scan.total_seconds(), parts.settings.system.accept, roots[each.name]
+    scan_s = each.scan.total_seconds()
+    accept = parts.settings.system.accept
+    root = roots[each.name]
     if each.is_bucket:
         return ProtectedSet(
-            stores, open_bucket(parts.settings, each), each.path, False, scan_s, store_all, accept=accept
+            stores=stores,
+            source=open_bucket(parts.settings, each),
+            location=each.path,
+            waits=False,
+            scan_s=scan_s,
+            store_all=store_all,
+            accept=accept,
         )
-    settings, secret = parts.settings, withheld(parts.settings, each, root)
+    settings = parts.settings
+    secret = withheld(parts.settings, each, root)
     if present := [path for path in secret if os.path.lexists(root / path)]:
         log_event("left out, because no store may have a store's key", set=each.name, paths=", ".join(present))
     exclude = all_excluded(settings, each, root)
@@ -125,7 +135,16 @@ def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, s
     folder = FolderSource(
         root, exclude, withheld=secret, store_keys=keys, owners=each.owners, follow=each.follow, others=others
     )
-    return ProtectedSet(stores, folder, str(root), each.wait, scan_s, store_all, parts.registry.gate, accept)
+    return ProtectedSet(
+        stores=stores,
+        source=folder,
+        location=str(root),
+        waits=each.wait,
+        scan_s=scan_s,
+        store_all=store_all,
+        gate=parts.registry.gate,
+        accept=accept,
+    )
 
 
 def open_bucket(settings: Settings, files: FileSet) -> BucketSource:
@@ -166,9 +185,12 @@ def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, na
 
     ``site`` is the site whose files the agent has. ``named`` says that it was given with --site.
     """
-    settings, journal, logged = parts.settings, journal_of(parts), ""
+    settings = parts.settings
+    journal = journal_of(parts)
+    logged = ""
     dsns = {each.name: each.dsn for each in settings.sites()}
-    names, stays = [each.name for each in sets], any(each.on_failover == "stay" for each in sets)
+    names = [each.name for each in sets]
+    stays = any(each.on_failover == "stay" for each in sets)
     host = None if named else socket.gethostname()
 
     async def where() -> str | None:
