@@ -3,6 +3,9 @@
 Prune deletes what a newer manifest has replaced, so a reader of an older one could find a journal that ends early.
 After it has read the journal, the reader therefore checks by key that no newer manifest exists, or else starts again.
 
+A busy agent can write a manifest during every attempt. But one that was claimed after the load began has all entries
+that were confirmed before, except at most `WINDOW` last ones. A reader that has come beyond those need not start again.
+
 If all stores have lost a piece of the newest manifest, the agent *sets it aside*: it writes one without those versions,
 which names the old one in `JournalSummary.lost`. Should the pieces return, as after `store unhide`, readers use them
 again.
@@ -218,12 +221,14 @@ class Catalogue:
 
     # --- loading from the stores ---
 
-    async def load(self) -> None:
+    async def load(self, *, for_writer: bool = False) -> None:
         """Load the catalogue from the beginning: the newest manifest, and the journal after it.
 
-        It starts again if a newer manifest has appeared meanwhile. Raises Unavailable or Damaged.
+        It starts again if a newer manifest has appeared meanwhile. A load ``for_writer`` always does, because a writer
+        must not seal a slot that prune has emptied. Raises Unavailable or Damaged.
         """
         newest = await newer_manifest(self.stores, 0)
+        claimed: int | None = None  # any higher number was claimed after the load began
         while True:
             self.close()
             self._clear()
@@ -237,6 +242,12 @@ class Catalogue:
                 failure = error
             if (newest := await newer_manifest(self.stores, self.manifest_number)) is None:
                 break
+            if claimed is None:
+                claimed = await self.stores.newest(set_keys.CLAIMS)
+            has_all_confirmed = self.manifest_number > claimed and self.entries > WINDOW
+            may_be_pruned = failure is not None or bool(self.lost)
+            if has_all_confirmed and not may_be_pruned and not for_writer:
+                break
         if isinstance(failure, UnknownMasterKey | LostListError):
             raise failure
         if failure:
@@ -245,10 +256,10 @@ class Catalogue:
                 hint="if `threefold store scrub` cannot repair it, give the set a new name in [[files]]",
             ) from failure
 
-    async def refresh(self) -> set[bytes] | None:
+    async def refresh(self, *, for_writer: bool = False) -> set[bytes] | None:
         """Read what was stored since the last read, and return the paths that have new versions.
 
-        Returns None if any path may have changed. Raises as `load` does.
+        Returns None if any path may have changed. ``for_writer`` and the errors are those of `load`.
         """
         self._changed = set()
         try:
@@ -257,7 +268,7 @@ class Catalogue:
                 return self._changed
         except (RewoundError, Damaged):
             pass
-        await self.load()
+        await self.load(for_writer=for_writer)
         return None
 
     async def _read_manifest(self, number: int, manifest: SetManifest) -> list[str]:

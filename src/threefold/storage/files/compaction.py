@@ -4,6 +4,9 @@ A compaction claims a number, *then* reads the newest manifest. Readers use the 
 only on account of a manifest that was on two stores while no higher number was claimed. Every later manifest descends
 from that one, and an agent names only new packs, and chunks of current versions. So what is unneeded once is never
 needed again, whatever runs at the same time.
+
+Beside a busy agent, a manifest covers only a beginning of the journal. It replaces no later entry and no pack that one
+can add: its summary counts the entries that were read, and the packs that the agent had finished with by then.
 """
 
 from __future__ import annotations
@@ -292,22 +295,19 @@ async def _has_new_branch(catalogue: Catalogue) -> bool:
     return False
 
 
-async def needed(
-    stores: SetStores, on_lost: Callable[[str], None] = lambda _: None, *, follows: bool = True
-) -> dict[str, int]:
+async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: None) -> dict[str, int]:
     """Return the objects that a recovery of the set reads: the size of each by key, or 0 where that is unknown.
 
     Only the newest manifest without its pieces, and the headers of the journal since, are read. ``on_lost`` gets the
-    key of each entry that no store has intact. ``follows`` is that of `read_journal`. Raises Unavailable or Damaged.
+    key of each entry that no store has intact. A busy agent needs further objects at once, so the result is no reason
+    to delete any. Raises Unavailable or Damaged.
     """
     number, manifest = await newer_manifest(stores, 0) or (0, SetManifest(set_objects.JournalSummary(), (), (), ()))
     found: dict[str, int] = {}
     if number:
         found[set_keys.numbered(set_keys.MANIFESTS, stores.name, number)] = 0
     containers = list(manifest.containers)
-    async for each in read_journal(
-        stores, manifest.summary.run, manifest.summary.count, thorough=True, follows=follows
-    ):
+    async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
         key = set_keys.slot_key(stores.name, each.run, each.slot)
         found[key] = 0
         if each.entry is None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final, NamedTuple
 
 from threefold.kernel.errors import Damaged, UnknownMasterKey
@@ -21,7 +21,7 @@ from threefold.storage.files.set_stores import SetStores
 
 WINDOW: Final = 8  # a writer sends a slot only when the one this far before it is on two stores
 _PARALLEL: Final = 16
-_LONG_RUN: Final = 256  # slots; far more than can be unsettled at a time
+_LONG_RUN: Final = 256  # slots; a shorter read saves the requests that find its limit
 
 
 class JournalSlot(NamedTuple):
@@ -46,16 +46,11 @@ async def copies_of(stores: SetStores, run: int, slot: int, wanted: int = 1) -> 
     return [each for each in found if isinstance(each, JournalEntry)]
 
 
-async def read_journal(
-    stores: SetStores, run: int, count: int, *, thorough: bool, follows: bool = True
-) -> AsyncIterator[JournalSlot]:
+async def read_journal(stores: SetStores, run: int, count: int, *, thorough: bool) -> AsyncIterator[JournalSlot]:
     """Yield the slots of the journal that count, in order, beginning after the first ``count`` slots of ``run``.
 
     With ``thorough``, the reader also looks for entries beyond a lost one at the end. Without it, RewoundError is
     raised if a newer run counts fewer than ``count`` slots of ``run``. Also raises Unavailable or Damaged.
-
-    A busy agent can append faster than this reads. Without ``follows``, the reader therefore leaves out what is
-    appended while it reads a long run.
     """
     spans = await _spans(stores, run)
     counted = spans.get(run, 0)
@@ -63,26 +58,53 @@ async def read_journal(
         raise RewoundError
     for number, end in sorted(spans.items()):
         first = count if number == run else 0
-        long_at = first + _LONG_RUN if end is None and not follows else None
-        last = None
-        while True:
-            async with aclosing(_read_slots(stores, number, first, end)) as slots:
-                async for each in slots:
-                    first = each.slot + 1
-                    yield each
-                    if first == long_at:
-                        last = await _known_end(stores, number, first) + _LONG_RUN
-                    if first == last:
-                        return
-            if end is not None or not thorough:
-                break
-            # The run seems to end here, but all stores may have lost this slot.
-            known = await _known_end(stores, number, first)
-            if known <= first:
-                break
-            async for each in _read_slots(stores, number, first, known):
+        if end is None:
+            slots = _read_head(stores, number, first, thorough=thorough)
+        else:
+            slots = _read_slots(stores, number, first, end)
+        async for each in slots:
+            yield each
+
+
+async def _read_head(stores: SetStores, run: int, first: int, *, thorough: bool) -> AsyncIterator[JournalSlot]:
+    """Yield the slots of the newest run from ``first`` on: at least those that were confirmed when the read began.
+
+    A busy agent can append faster than this reads. So a long read finds a slot ahead that is still empty, and stops
+    there at the latest. The agent confirms in order, so it had confirmed no entry from that slot on. A faster reader
+    would have had the same result, and no caller can rely on more: an entry can follow any read.
+    """
+    long_at = first + _LONG_RUN
+    limit: int | None = None
+    while True:
+        async with aclosing(_read_slots(stores, run, first, None)) as slots:
+            async for each in slots:
+                if limit is not None and each.slot >= limit:
+                    return
                 yield each
-            first = known
+                first = each.slot + 1
+                if limit is None and first == long_at:
+                    limit = await _empty_slot_after(stores, run, await _known_end(stores, run, first))
+        if not thorough:
+            return
+        # The run seems to end here, but all stores may have lost this slot.
+        known = await _known_end(stores, run, first)
+        if known <= first:
+            return
+        if limit is None:
+            limit = await _empty_slot_after(stores, run, known)
+        async for each in _read_slots(stores, run, first, known):
+            yield each
+        first = known
+
+
+async def _empty_slot_after(stores: SetStores, run: int, slot: int) -> int:
+    """Find a later slot without an entry. The search asks by key, and doubles its steps to overtake any agent."""
+    step = 2 * WINDOW
+    while True:
+        with suppress(Damaged):  # a damaged copy may be that of a confirmed entry
+            if not await copies_of(stores, run, slot + step):
+                return slot + step
+        step *= 2
 
 
 async def _spans(stores: SetStores, first: int) -> dict[int, int | None]:

@@ -139,7 +139,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[JournalSummary, int
     writer = JournalWriter(stores, await stores.claim(set_keys.RUNS))
     await stores.still_members()
     try:
-        await catalogue.load()
+        await catalogue.load(for_writer=True)
         await _seal_earlier_runs(catalogue, writer.run)
         repeated, follows = await _weak_tail(catalogue)
         own = await asyncio.to_thread(opening, catalogue.summary, writer.run)
@@ -193,7 +193,7 @@ async def _seal_earlier_runs(catalogue: Catalogue, own: int) -> None:
             return
         if attempt:  # a busy writer is always ahead of us, and stops when it reaches this seal
             await _seal(stores, run, slot + attempt * _AHEAD)
-        await catalogue.refresh()
+        await catalogue.refresh(for_writer=True)
 
 
 async def _seal(stores: SetStores, run: int, slot: int) -> bool:

@@ -128,7 +128,7 @@ async def _shows_loss(stores: SetStores, *, was_stored: bool) -> bool:
     objects that follow a first entry, or the agent's report, show the difference.
     """
     lost_entries: list[str] = []
-    if keys := await needed(stores, lost_entries.append, follows=False):
+    if keys := await needed(stores, lost_entries.append):
         return bool(lost_entries or await _absent(stores, keys))
     if was_stored:
         return True
