@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gettext
 from pathlib import Path
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -60,6 +61,14 @@ def test_a_wrong_password_needs_no_line() -> None:
 def test_a_server_that_does_not_answer_has_refused_nothing() -> None:
     error = of_connection(psycopg.OperationalError('connection to server at "::1" failed: Connection refused'))
     assert (type(error), refusal_of(error), is_refusal(error)) == (Unavailable, None, False)
+
+
+def test_a_connection_that_breaks_during_the_login_is_no_lasting_refusal() -> None:
+    login = SimpleNamespace(used_password=True, needs_password=False, user=b"threefold", db=b"postgres")
+    broken = psycopg.OperationalError("connection failed: server closed the connection unexpectedly", pgconn=login)
+    ended = psycopg.OperationalError(str(_failed("terminating connection due to administrator command")), pgconn=login)
+    refused = psycopg.OperationalError(str(_failed("Passwort-Authentifizierung fehlgeschlagen")), pgconn=login)
+    assert [_refusal(each).is_lasting for each in (broken, ended, refused)] == [False, False, True]
 
 
 def test_the_translations_of_postgresql_have_the_same_kinds() -> None:

@@ -14,6 +14,7 @@ from tests.support.sites.protect_process import Site
 from tests.support.waiting import until
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.protect.leader.production_choice import require_production
 from threefold.protect.primary.active_site import RESERVE_SESSION
 
 pytestmark = pytest.mark.slow
@@ -114,6 +115,13 @@ async def test_a_snapshot_and_the_draas_server_take_the_wal_senders_of_the_reser
                 system.protect = await here.protect("--wait")
                 await here.primary.sql(_COMMIT)
                 assert await system.stand_ins() == []
+
+
+async def test_the_check_that_a_server_is_production_takes_the_wal_sender_of_a_reserve() -> None:
+    async with guarded(max_wait="10m") as system:
+        await _has_reserves(system, 2)
+        async with _senders_used_up(system.here), system.here.parts() as parts:
+            assert await require_production(parts, "prune") is not None
 
 
 async def test_without_any_login_the_cause_and_the_sql_come_first() -> None:
