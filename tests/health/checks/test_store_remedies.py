@@ -12,10 +12,13 @@ import pytest
 
 from tests.support.monitoring.receivers import webhook
 from tests.support.postgres.cluster import folder
+from tests.support.processes import VERB, Process
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.sftp_servers import can_mount, openssh
 from tests.support.waiting import Polls
+from threefold.kernel.errors import Unavailable
 from threefold.storage.room import INODES_HINT, READ_ONLY_HINT
+from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 pytestmark = [pytest.mark.slow, pytest.mark.skipif(not can_mount(), reason="needs the right to mount")]
 
@@ -121,6 +124,18 @@ async def test_the_storage_server_without_inodes() -> None:
             await reason(here, "store-room/S3", INODES_HINT)
             assert await refusals(here) == {"S3": INODES_HINT}
             await until(lambda: INODES_HINT in str(hook.accepted), "the alert")
+
+
+async def test_the_storage_server_on_a_read_only_disk(tmp_path: Path) -> None:
+    with disk_with_few_inodes() as disk:
+        (disk / "data").mkdir()
+        subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+        command = ["-c", VERB, "storage", "serve", "--data", disk / "data", "--listen", "127.0.0.1:0"]
+        key = {ENV_KEY: "S3", ENV_SECRET: "the secret of S3"}
+        server = Process(command, tmp_path / "log", key)
+        assert await server.ended() == Unavailable.exit_code
+        assert "its disk is read-only" in server.output
+        assert READ_ONLY_HINT in server.output
 
 
 async def test_buckets_that_refuse_the_key_have_their_remedy_in_the_status_and_the_alert() -> None:

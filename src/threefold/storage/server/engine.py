@@ -20,6 +20,7 @@ use the reserve, so the log cannot use it up.
 from __future__ import annotations
 
 import asyncio
+import errno
 import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
@@ -28,10 +29,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
-from threefold.storage.room import Room
+from threefold.storage.room import READ_ONLY_HINT, Room
 from threefold.storage.server.blobs import Blobs, BlobWriter
 from threefold.storage.server.durable_io import DiskFull, FolderLock, NoNextFile, free_bytes, inodes_of, make_folder
 from threefold.storage.server.journal_compaction import compact_oldest, is_due, is_worth_a_pass
@@ -105,14 +106,20 @@ class Engine:
     def __init__(self, data_dir: Path, clock: Clock, options: EngineOptions) -> None:
         """Lock the data folder, replay its journal, delete leftover files, and start the maintenance task.
 
-        Raises Refused if another process uses the folder, and Damaged if the journal has lost acknowledged records.
+        Raises Refused if another process uses the folder, Unavailable if its disk is read-only, and Damaged if the
+        journal has lost acknowledged records.
         """
         self.options = options
         self.data_dir = data_dir
         self._clock = clock
         self._reclaimed_batch = -1  # the newest batch with a delete when `_reclaim` last began a pass
-        make_folder(data_dir)
-        self._lock = FolderLock(data_dir)
+        try:
+            make_folder(data_dir)
+            self._lock = FolderLock(data_dir)
+        except OSError as error:
+            if error.errno == errno.EROFS:
+                raise Unavailable(f"cannot serve {data_dir}: its disk is read-only", hint=READ_ONLY_HINT) from None
+            raise
         try:
             folder = data_dir / "journal"
             make_folder(folder)
