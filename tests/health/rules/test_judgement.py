@@ -13,8 +13,11 @@ from threefold.health.checks.store_room import room_finding
 from threefold.health.rules.causes import events_of
 from threefold.health.rules.judgement import Core, Setup, Surroundings, judge
 from threefold.health.rules.protection import Commits, LeaderSeen, Protection, StoreSeen
+from threefold.health.status.seen import commits_seen
+from threefold.protect.leader.primary_watch import PrimaryAnswer
 from threefold.protect.primary.active_site import GUARD_SESSION, HELD_GUARD_SESSION
 from threefold.protect.primary.agent_links import WalSender
+from threefold.protect.primary.cluster_manager import Manager, Tool
 from threefold.protect.primary.commit_wait import PrimaryState, problems
 from threefold.storage.room import Room
 
@@ -91,6 +94,31 @@ def test_full_stores_explain_a_silent_leader(full: int, cause: str) -> None:
     assert found.nobody_can_save
     assert cause in found.reasons[0].text
     assert ("prune" in found.reasons[0].remedy) == (full == 3)
+
+
+@pytest.mark.parametrize("is_guard_unable", [True, False])
+@pytest.mark.parametrize(
+    ("manager", "command"),
+    [
+        (None, """ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 ("own")'; SELECT pg_reload_conf();"""),
+        (Manager(Tool.PATRONI, "one"), """patronictl edit-config one -p 'synchronous_standby_names=FIRST 1 ("own")'"""),
+    ],
+)
+def test_the_way_out_keeps_other_standbys(manager: Manager | None, command: str, is_guard_unable: bool) -> None:
+    own = WalSender("own", "streaming", "sync", False, 5)
+    state = PrimaryState(False, "FIRST 2 (threefold, own)", "on", senders=(own,), manager=manager)
+    answer = PrimaryAnswer(replace(state, are_senders_used_up=is_guard_unable), NOW)
+    way_out = whole(commits_seen(answer, None, None, sync=True), release="").way_out
+    assert way_out.endswith(command)
+    assert ("guard --now" in way_out) is not is_guard_unable
+
+
+def test_a_ready_guard_comes_before_the_sql() -> None:
+    found = whole(replace(commits(guard=GUARD_SESSION), is_login_refused=True), limit_s=30)
+    by_itself, by_hand = found.way_out.splitlines()
+    assert by_itself.startswith("the guard lets work go on")
+    assert "with Patroni" in by_hand
+    assert by_hand.endswith("= ''; SELECT pg_reload_conf();")
 
 
 def test_the_guard_does_not_end_a_wait_for_another_standby() -> None:

@@ -2,8 +2,9 @@
 
 import pytest
 
-from threefold.host.postgres_setup.primary_steps import CommitSettings, released_names, wait_settings
+from threefold.host.postgres_setup.primary_steps import CommitSettings, wait_settings
 from threefold.kernel.errors import Refused
+from threefold.protect.primary.manager_advice import released_names
 
 AGENT = ["threefold_files"]
 

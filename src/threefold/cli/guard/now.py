@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from contextlib import aclosing, suppress
+from contextlib import aclosing, closing, suppress
 from math import inf
 from typing import Final
 
@@ -30,6 +30,7 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
 from threefold.protect.guard.process_lock import guard_is_frozen, is_running, start_guard
+from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.leader.production_choice import judge_despite
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION, PrimaryAddress
 from threefold.settings.sections.sections import Settings
@@ -37,6 +38,7 @@ from threefold.settings.sections.sections import Settings
 _TIMEOUT_S: Final = 40.0
 _UNABLE_S: Final = 8.0  # a guard that expects to fail still tries
 _POLL_S: Final = 0.2
+_SESSION: Final = "threefold decision"
 _UNRECORDED: Final = (
     "Too few stores answer to tell whether another site has taken over. A recovery can warn of this period only if "
     "at least one store answers during it."
@@ -59,7 +61,7 @@ async def go_on_now(given: GuardOptions) -> None:
             text = "The protection works, and commits return" if reading.ours else "Commits do not wait for Threefold"
             output.result({"going_on": False, "pid": guard_pid(settings)}, f"{text}: nothing was changed.")
             return
-        await _hand_over(given, session, reading)
+        await _hand_over(given, primary, session, reading)
     told = "" if receivers_of(settings) else " No alert is sent: [alerts] has no receiver."
     output.result(
         {"going_on": True, "pid": guard_pid(settings), "stores_answer": answers, "log": guard_files(settings).log},
@@ -74,7 +76,7 @@ async def go_on_now(given: GuardOptions) -> None:
 async def _open_session(primary: PrimaryAddress) -> GuardSession:
     """Log in to the primary. The hint of a refused login begins with the way out that needs none."""
     try:
-        return await GuardSession.open(primary.dsn, primary.slot, "threefold decision")
+        return await GuardSession.open(primary.dsn, primary.slot, _SESSION)
     except ThreefoldError as error:
         if (refusal := refusal_of(error)) and (refusal.is_lasting or refusal.is_full):
             error.hint = Remedy.of_steps(way_out_by_sql(), error.hint)
@@ -100,7 +102,7 @@ async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
     return known, False, False
 
 
-async def _hand_over(given: GuardOptions, session: GuardSession, first: Reading) -> None:
+async def _hand_over(given: GuardOptions, primary: PrimaryAddress, session: GuardSession, first: Reading) -> None:
     """Tell the guard, start one if necessary, and wait until it has taken the decision. Raises Unavailable."""
     settings, clock = given.settings, SystemClock()
     files = guard_files(settings)
@@ -118,13 +120,22 @@ async def _hand_over(given: GuardOptions, session: GuardSession, first: Reading)
         is_unable = await session.shows(UNABLE_GUARD_SESSION)
         unable_since = min(unable_since, clock.monotonic()) if is_unable else inf
         if clock.monotonic() - unable_since > _UNABLE_S:
-            hint = Remedy.of_steps(way_out_by_sql(), Remedy(Command("check").quoted, " shows why"))
+            hint = Remedy.of_steps(await _way_out(primary), Remedy(Command("check").quoted, " shows why"))
             raise Unavailable("the guard gets no WAL sender, so it cannot confirm commits", hint=hint)
         await clock.sleep(_POLL_S)
+    otherwise = setup_of(settings).release or await _way_out(primary)
     raise Unavailable(
         f"commits still wait after {_TIMEOUT_S:g} s",
-        hint=f"see the guard's log, {files.log} or the journal; otherwise {setup_of(settings).release}",
+        hint=f"see the guard's log, {files.log} or the journal; otherwise {otherwise}",
     )
+
+
+async def _way_out(primary: PrimaryAddress) -> str:
+    """Return the step that frees the commits without the guard, for this primary's standbys and manager."""
+    with suppress(ThreefoldError), closing(PrimaryLink(primary, SystemClock(), _SESSION)) as link:
+        state = (await link.ask()).state
+        return way_out_by_sql(state.manager, state.standby_names)
+    return way_out_by_sql()
 
 
 def _has_moved(reading: Reading, first: Reading) -> bool:

@@ -21,7 +21,6 @@ from typing import Final
 from threefold.cli.shared.find_settings import system_files
 from threefold.host.init.known_systems import noted_systems, was_released
 from threefold.host.postgres_setup.existing_primary import active_primary, configured_primary
-from threefold.host.postgres_setup.primary_steps import released_names
 from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.account import find_account
 from threefold.host.systemd.package_use import other_units, package_processes, package_units
@@ -33,6 +32,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.protect.primary.manager_advice import released_names
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.system_files import is_crm_only

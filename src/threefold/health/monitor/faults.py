@@ -100,7 +100,8 @@ def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Findi
             origin=Origin.AGENT,
             explained_by=WHAT_STOPS_AN_AGENT,
         )
-    way_out = way_out_by_sql(primary.manager) if primary.guard == UNABLE_GUARD_SESSION else setup.way_out
+    advise = way_out_by_sql if primary.guard == UNABLE_GUARD_SESSION else setup.way_out_on
+    way_out = advise(primary.manager, primary.standby_names)
     ended = replace(ended, remedy=Remedy.of_steps(Remedy("start it again: ", start), way_out), blocks_commits=True)
 
     if setup.limit_s is not None and primary.guard == GUARD_SESSION:

@@ -21,15 +21,12 @@ def setup_of(settings: Settings) -> Setup:
     }
     start = services.get("up", deployment.up_command)
 
-    release = "on the primary: ALTER SYSTEM RESET synchronous_standby_names; SELECT pg_reload_conf();"
-    if deployment.has_own_folder:
-        release = Command("down", settings.folder, "--release")
     return Setup(
         limit_s=limit.total_seconds() if limit else None,
         protect=services.get("protect", start),
         files=services.get("files", start),
         guard=services.get("guard", deployment.up_command or Command("guard", *config)),
         go_on="" if settings.needs_unlimited_wait else Command("guard", "--now", *config),
-        release=release,
+        release=Command("down", settings.folder, "--release") if deployment.has_own_folder else "",
         has_spool=settings.failover.without_quorum == "spool",
     )

@@ -35,7 +35,7 @@ from threefold.protect.applications.left_out import LEFT_OUT, LeftOut
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in, waiting_for
-from threefold.protect.primary.manager_advice import NAMES
+from threefold.protect.primary.manager_advice import NAMES, released_names
 from threefold.protect.primary.manager_advice import hint as change_hint
 from threefold.protect.reports.lost_commits import Loss, loss_reasons
 from threefold.protect.reports.start_failure import StartFailure
@@ -67,8 +67,9 @@ class Setup:
     """The user's choices that the advice depends on: the limit of the wait, and the commands to name in hints.
 
     ``limit_s`` is [system] max_wait, and None for "forever". ``protect`` and ``files`` are the commands that start the
-    DRaaS server and the files agent; "" means their own verbs. ``go_on`` is "" if the settings exclude a guard.
-    ``has_spool`` says that [failover] without_quorum is "spool".
+    DRaaS server and the files agent; "" means their own verbs. ``go_on`` is "" if the settings exclude a guard, and
+    ``release`` is "" if the system has no folder for `threefold down`. ``has_spool`` says that [failover]
+    without_quorum is "spool".
     """
 
     limit_s: float | None = None
@@ -81,9 +82,14 @@ class Setup:
 
     @property
     def way_out(self) -> str:
-        """Return the advice for waiting commits: the commands that suspend the protection, or end it."""
+        """Return the advice for waiting commits on a primary whose settings are unknown."""
+        return self.way_out_on(None, "")
+
+    def way_out_on(self, manager: Manager | None, names: str) -> str:
+        """Return the commands that suspend the protection, or end it. The arguments are those of `way_out_by_sql`."""
         go_on = self.go_on and Remedy("to go on unprotected until the protection is back: ", self.go_on)
-        return Remedy.of_steps(go_on, Remedy("to end the protection for good: ", self.release))
+        release = self.release and Remedy("to end the protection for good: ", self.release)
+        return Remedy.of_steps(go_on, release or way_out_by_sql(manager, names))
 
     def for_user(self, remedy: str) -> str:
         """Return a remedy with the commands with which this user starts the DRaaS server and the files agents."""
@@ -342,22 +348,27 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
     may_wait = core.commits.problems is None and core.commits.is_login_refused and is_absent and around.copy is None
     if not (waits_for_us or may_wait or _has_lost_leader(core)):
         return concluded
-    by_hand = way_out_by_sql(core.commits.manager) if core.commits.is_guard_unable else setup.way_out
+    advise = way_out_by_sql if core.commits.is_guard_unable else setup.way_out_on
+    by_hand = advise(core.commits.manager, core.commits.standby_names)
     if setup.limit_s is None or core.commits.guard != GUARD_SESSION:
         return replace(concluded, way_out=by_hand)
     by_itself = f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}"
     return replace(concluded, way_out=Remedy.of_steps(by_itself, by_hand), goes_on_after_s=setup.limit_s)
 
 
-def way_out_by_sql(manager: Manager | None = None) -> str:
-    """Return the advice for waiting commits where the guard cannot act. It needs no login of Threefold's role.
+def way_out_by_sql(manager: Manager | None = None, names: str = "") -> str:
+    """Return the step that frees waiting commits without the guard, and without a login of Threefold's role.
 
-    Without a login, neither the primary's other standbys nor its standing are known, so the advice names both risks.
+    ``names`` is the primary's synchronous_standby_names. If that is "", the primary has not answered, so its manager is
+    unknown too. The warnings precede the command, because a short status shows only this one step.
     """
-    return Remedy.of_steps(
-        Remedy("to let waiting commits return, which ends the protection: ", change_hint(manager, {NAMES: ""})),
-        "that also ends the wait for your own standbys. Never do it on a server that another one has replaced",
-    )
+    warning = "never on a server that another one has replaced"
+    if not names:
+        warning += "; keep your own standbys in the value; with Patroni or CloudNativePG, change it there instead"
+    released = released_names(names)
+    value = names if released is None else released
+    change = change_hint(manager, {NAMES: value}, current=names)
+    return Remedy(f"to let waiting commits return, which ends the protection ({warning}): ", change)
 
 
 def _blocks_commits(reason: Finding) -> bool:

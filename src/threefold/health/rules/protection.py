@@ -49,7 +49,8 @@ class Commits:
     - ``since_s`` says how long the problems have been the same, or how long the primary has not answered.
     - ``agents`` are the connected files agents, and None if they are unknown.
     - ``manager`` is the tool that owns the primary's settings, if the primary has answered this process.
-    - ``wanted_names``, ``guard`` and ``waiting_s`` are as in `PrimaryState`. They are "", None and 0 if unknown.
+    - ``standby_names``, ``wanted_names``, ``guard`` and ``waiting_s`` are as in `PrimaryState`. They are "", None or 0
+      if unknown.
     """
 
     problems: tuple[Finding, ...] | None
@@ -57,6 +58,7 @@ class Commits:
     _: KW_ONLY
     since_s: float | None = None
     agents: tuple[AgentLink, ...] | None = None
+    standby_names: str = ""
     wanted_names: str = ""
     manager: Manager | None = None
     guard: str | None = None

@@ -76,6 +76,7 @@ def commits_seen(
             "",
             since_s=since if unchanged else None,
             agents=state.agent_links,
+            standby_names=state.standby_names,
             wanted_names=state.wanted_names(),
             manager=state.manager,
         )

@@ -31,7 +31,6 @@ from threefold.host.postgres_setup.primary_steps import (
     CommitSettings,
     Rights,
     release_refusal,
-    released_names,
     role_statements,
     setting_statements,
     wait_settings,
@@ -47,7 +46,7 @@ from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, Tool, recognise
-from threefold.protect.primary.manager_advice import RELOAD, admit, change, drop_slot
+from threefold.protect.primary.manager_advice import RELOAD, admit, change, drop_slot, released_names
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
 
 _SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp

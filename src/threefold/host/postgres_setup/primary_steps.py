@@ -22,7 +22,6 @@ from threefold.protect.primary.commit_rules import (
     canonical,
     listed_standbys,
     our_ack_is_required,
-    parse_standby_names,
     wanted_standby_names,
 )
 from threefold.protect.primary.manager_advice import NAMES, RELOAD, REMOVE_HOOK, change, standby_names
@@ -130,17 +129,6 @@ def _level_setting(commits: CommitSettings, others: Sequence[str], *, sync: bool
             hint="start it, or take it out of synchronous_standby_names",
         )
     return {"synchronous_commit": "on" if sync else "remote_write"}
-
-
-def released_names(current: str) -> str | None:
-    """The value without Threefold's standbys; None if commits can return without them already."""
-    count, listed = parse_standby_names(current) or (0, ())
-    others = [name for name in dict.fromkeys(listed) if not is_ours(name)]
-    lists_none_of_ours = len(others) == len(set(listed))
-    others_suffice = len(others) >= count or "*" in others
-    if lists_none_of_ours or others_suffice:
-        return None
-    return f"FIRST {len(others)} ({', '.join(map(identifier, others))})" if others else ""
 
 
 def release_refusal(manager: Manager, names: str) -> Refused:

@@ -8,12 +8,13 @@ from typing import Final
 
 from threefold.host.postgres_setup.administrator import Administrator
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary, active_primary, configured_primary
-from threefold.host.postgres_setup.primary_steps import release_refusal, released_names
+from threefold.host.postgres_setup.primary_steps import release_refusal
 from threefold.host.systemd.sudo import as_root
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, units_of
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systems_folder
+from threefold.protect.primary.manager_advice import released_names
 from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.settings.home import Home
 

@@ -21,7 +21,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from threefold.kernel.output.remedy import Command, Remedy
-from threefold.kernel.output.sql_text import literal
+from threefold.kernel.output.sql_text import identifier, literal
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.cluster_manager import Manager, PatroniVersion, Tool, is_ours
 from threefold.protect.primary.commit_rules import (
@@ -61,6 +61,17 @@ def standby_names(
     count, listed = parse_standby_names(current) or (0, ())
     awaited = count - sum(not is_instance(manager, name) for name in listed)
     return all_required([us, *agents, *outside, *members[: max(awaited, 1)]])
+
+
+def released_names(current: str) -> str | None:
+    """Return synchronous_standby_names without Threefold's standbys, or None if commits need none of them."""
+    count, listed = parse_standby_names(current) or (0, ())
+    others = [name for name in dict.fromkeys(listed) if not is_ours(name)]
+    lists_none_of_ours = len(others) == len(set(listed))
+    others_suffice = len(others) >= count or "*" in others
+    if lists_none_of_ours or others_suffice:
+        return None
+    return f"FIRST {len(others)} ({', '.join(map(identifier, others))})" if others else ""
 
 
 def is_instance(manager: Manager, name: str) -> bool:
