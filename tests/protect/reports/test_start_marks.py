@@ -2,15 +2,26 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from pathlib import Path
 
 import pytest
 
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import SUPERUSER, cluster
+from tests.support.processes import VERB, Process
 from tests.support.sites.guarded import guarded
+from tests.support.sites.lost_site import machine
+from tests.support.sites.settings_text import GOOD, store_sections
+from tests.support.waiting import until
+from threefold.host.up.supervised_child import running_pid
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import StartMarks
+from threefold.settings.home_folder import HomeFolder
+from threefold.settings.sections.sections import load
 
 
 def _fail(marks: StartMarks, error: Exception) -> None:
@@ -69,3 +80,41 @@ async def test_the_status_begins_with_the_errors_of_the_servers_that_do_not_star
         system.protect.signal(signal.SIGTERM)
         await system.protect.ended(120)
         await here.status_when(lambda status: any("was stopped" in each["text"] for each in status["reasons"]))
+
+
+@pytest.mark.slow
+async def test_after_ctrl_c_before_a_restart_the_status_says_how_to_start_again(tmp_path: Path) -> None:
+    async with machine(tmp_path) as here, cluster(18, settings={"fsync": "on"}) as primary:
+        home = HomeFolder(await here.init(primary))
+        marks = start_marks(load(home.config))
+        key = home.folder / "keys" / "master.key"
+        admin = f"host=127.0.0.1 port={primary.server.port} user={SUPERUSER} dbname=postgres"
+        async with here.up(home.folder, "--admin", admin) as up:
+            key.rename(tmp_path / "away")
+            os.kill(running_pid(home.pid_file("protect")), signal.SIGKILL)
+            await until(lambda: _messages(marks), "a failed start")
+            up.signal(signal.SIGINT)
+            await up.ended()
+        (tmp_path / "away").rename(key)
+        status = here.start("status", "--config", home.config)
+        await status.ended()
+        assert "master.key" not in status.output
+        assert "hint: threefold up" in status.output
+
+
+@pytest.mark.slow
+async def test_ctrl_c_removes_the_error_of_one_of_several_systems(tmp_path: Path) -> None:
+    port = free_port()
+    text = GOOD.format(system="", stores=store_sections()).replace("db.example", f"127.0.0.1 port={port}")
+    text = text.replace("provider =", f'endpoint = "http://127.0.0.1:{port}"\nprovider =')
+    (tmp_path / "crm.toml").write_text(text)  # its key file is missing
+    marks = start_marks(load(tmp_path / "crm.toml"))
+    environment = {"THREEFOLD_SYSTEMS_DIR": str(tmp_path), "THREEFOLD_METRICS_LISTEN": "off"}
+    protect = Process(["-c", VERB, "protect", "--all"], tmp_path / "log", environment)
+    try:
+        await until(lambda: _messages(marks), "a failed start", output=lambda: protect.output)
+        protect.signal(signal.SIGINT)
+        assert await protect.ended() == 0
+    finally:
+        protect.kill()
+    assert _messages(marks) == []

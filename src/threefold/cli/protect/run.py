@@ -49,6 +49,7 @@ from threefold.protect.leader.snapshot_process import run_at_low_priority
 from threefold.protect.leader.stream import Durability
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.reports.leader_feed import LeaderFeed
+from threefold.protect.reports.start_marks import StartMarks
 from threefold.recover.estimate.estimate import Rates
 from threefold.settings.master_keys import wrapped_key_if_needed
 from threefold.settings.opened_stores import named_stores
@@ -66,7 +67,10 @@ def protect(given: ProtectOptions) -> None:
     snapshot_turn = asyncio.Lock()
     work = partial(_protect, snapshot_turn, take_over=given.take_over, waits=given.wait, stays=given.all_systems)
     if given.all_systems:
-        serve_systems("protect", partial(_keeping_failure, work), given)
+        marks: dict[Path, StartMarks] = {}
+        serve_systems("protect", partial(_keeping_failure, marks, work), given)
+        for each in marks.values():  # also of a system that was waiting for its restart
+            each.forget_failure(APPLICATION_NAME)
     else:
         with start_marks(given.settings).keeping_failure(APPLICATION_NAME):
             serve_systems("protect", work, given)
@@ -74,10 +78,16 @@ def protect(given: ProtectOptions) -> None:
 
 
 async def _keeping_failure(
-    work: MonitoredWork, monitors: Monitors, found: Settings, config: Path, stop: asyncio.Event
+    marks: dict[Path, StartMarks],
+    work: MonitoredWork,
+    monitors: Monitors,
+    found: Settings,
+    config: Path,
+    stop: asyncio.Event,
 ) -> None:
-    """Do the work of one of several systems, and leave its error for `threefold status`."""
-    with start_marks(found).keeping_failure(APPLICATION_NAME):
+    """Do the work of one of several systems, and leave its error for `threefold status`. ``marks`` gets its marks."""
+    marks[config] = start_marks(found)
+    with marks[config].keeping_failure(APPLICATION_NAME):
         await work(monitors, found, config, stop)
 
 

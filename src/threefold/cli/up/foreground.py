@@ -38,6 +38,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import python_command, start_child
+from threefold.protect.guard.guard_wiring import start_marks
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.no_credentials import credential_warnings
@@ -62,6 +63,8 @@ def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> ServiceOffer:
         work = partial(flow, primary=steps, shrink=Shrinker(lock, output, lambda: steps.primary.dsn).run)
     # With --stores-only, `up` is also a service.
     execute(run(home, output, work, with_guard=not given.stores_only), output, logs=given.stores_only)
+    if not given.stores_only:
+        start_marks(home.settings).forget_failure()  # no restart follows, so `status` has to say how to start again
 
     if hand_over.is_complete(home.folder):
         report_hand_over(output)

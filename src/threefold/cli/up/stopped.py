@@ -17,7 +17,7 @@ from threefold.cli.shared.output import Output
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.json_value import json_value
-from threefold.protect.guard.guard_wiring import is_known_not_production
+from threefold.protect.guard.guard_wiring import is_known_not_production, start_marks
 from threefold.settings.home import Home
 
 
@@ -30,7 +30,9 @@ def stop_report(home: Home, primary: ExistingPrimary | None, output: Output) -> 
 
 if __name__ == "__main__":
     try:
-        report = stop_report(Home.at(Path(sys.argv[1])), ExistingPrimary(sys.stdin.read()), Output())
+        stopped = Home.at(Path(sys.argv[1]))
+        start_marks(stopped.settings).forget_failure()  # as foreground.py does
+        report = stop_report(stopped, ExistingPrimary(sys.stdin.read()), Output())
         json.dump(json_value(report), sys.stdout)
     except ThreefoldError as error:
         Output().error(error)
