@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 from tests.support.storage.files import contents, keeping, memory_set, stored_contents, write_files
 from threefold.storage.files import journal_reader, set_keys
-from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Horizon
 from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
 from threefold.storage.files.journal_reader import WINDOW
@@ -100,3 +101,17 @@ async def test_a_reader_ends_although_each_attempt_meets_a_newer_manifest(applic
 
     async with open_catalogue(application.reader("listed", set_keys.JOURNAL, work)) as catalogue:
         assert (await contents(catalogue)).keys() >= confirmed
+
+
+async def test_a_new_writer_starts_again_until_it_has_the_newest_manifest(application, monkeypatch):
+    monkeypatch.setattr(journal_reader, "_LONG_RUN", _MAX_FILES)
+    manifests = []
+
+    async def work() -> None:
+        if len(manifests) < 8:
+            manifests.append((await compact(application.stores.another())).manifest)
+            await application.write(2 * WINDOW)
+
+    with closing(Catalogue(application.reader("listed", set_keys.JOURNAL, work))) as catalogue:
+        await catalogue.load(for_writer=True)
+        assert catalogue.manifest_number == manifests[-1]
