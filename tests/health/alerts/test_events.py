@@ -273,7 +273,7 @@ async def test_a_loss_and_a_second_cause_are_told_during_an_outage(office) -> No
     office.world.commits = NO_DATABASE
     assert await office.after(200) == ["protection worse"]
     assert "PostgreSQL" in office.text
-    office.sender()(guard_faults.unlimited("the guard has ended", ""))
+    office.sender()(guard_faults.guard_ended(""))
     assert await office.after(60) == ["protection worse"]
     assert "Nobody can save" in office.text
 

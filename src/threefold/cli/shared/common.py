@@ -80,10 +80,10 @@ def naming_stopped_stores(found: Settings) -> Iterator[None]:
         from threefold.settings.home import Home  # noqa: PLC0415 - a slow import
 
         home = Home(found.folder, found)
-        if error.origin is Origin.DATABASE or home.owns_primary or not is_free(home.folder):
+        if error.origin is Origin.DATABASE or not home.local_stores or home.owns_primary:
             raise
-        addresses = [urlsplit(store.endpoint).netloc for store in home.local_stores]
-        if not all(accepts_connections(str(each))() for each in addresses):
+        addresses = [urlsplit(store.endpoint or "").netloc for store in home.local_stores]
+        if not all(accepts_connections(each)() for each in addresses) and is_free(home.folder):
             folder = shlex.quote(str(home.folder))
             if deployment_of(found).services_replace_up:
                 start = f"start their services: threefold service install {folder}"

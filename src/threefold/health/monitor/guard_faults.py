@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from dataclasses import replace
 from typing import Final
 
 from threefold.health.rules.judgement import way_out_by_sql
@@ -64,6 +65,12 @@ def unlimited(reason: str, way_out: str) -> Finding:
         blocks_commits=True,
     )
     return refusal.extended("commits wait without a limit: ")
+
+
+def guard_ended(way_out: str) -> Finding:
+    """Return the finding that commits wait again, because the guard has ended during a period."""
+    plain = unlimited("the service that limits the wait has ended", way_out)
+    return replace(unlimited("the guard has ended", way_out), plain_cause=plain.cause)
 
 
 def locked_out(refusal: str, remedy: str) -> Finding:

@@ -247,7 +247,8 @@ def _absent(standby: str, seen: BeaconSeen) -> Finding:
     elif beacon.state == "waiting":
         how = f"on {beacon.host} was last seen waiting ({beacon.reason})"
     else:
-        how = remedy = Remedy("on the host with the files: ", agent_command(standby))
+        how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
+    remedy = Remedy("on the host with the files: ", agent_command(standby))
     agent = f"the files agent {standby}"
     return absent_agent(standby, f"{agent} {how}", remedy)
 

@@ -289,7 +289,7 @@ class GuardRecorder:
             await self._clock.sleep(_SUCCESSOR_WAIT_S)
             if not is_running(guard_files(self._settings)):
                 self._order = replace(self._order, confirms=False)
-                await self._notifier.announce(guard_faults.unlimited("the guard has ended", self._way_out))
+                await self._notifier.announce(guard_faults.guard_ended(self._way_out))
 
     @property
     def _way_out(self) -> str:

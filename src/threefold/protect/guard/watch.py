@@ -327,7 +327,7 @@ class Guard:
             await self._stand_in(primary, reading, wanted)
         except ThreefoldError as error:
             await self._close([each for each in self._links if each not in earlier])  # no period covers them
-            return f"the guard cannot take a standby's place: {error.message}"
+            return f"the service that limits the wait cannot take a standby's place: {error.message}"
         return ""
 
     def _follow_decision(self, reading: Reading) -> None:
@@ -395,7 +395,7 @@ class Guard:
             if all(each.pid in shown for each in links):
                 return shown
             await self._clock.sleep(_VISIBLE_POLL_S)
-        raise Unavailable("the primary does not show the guard's connection", hint="name it without a pooler in dsn")
+        raise Unavailable("the primary does not show its connection", hint="name it without a pooler in dsn")
 
     def _begin_period(self, reading: Reading, name: str) -> None:
         """Record the start of an unprotected period: save it in the folder, pass it to the recorder, and log it.
