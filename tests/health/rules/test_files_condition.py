@@ -20,7 +20,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect.applications.known_applications import Application, lacking_files, may_lack_files, presets
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.primary.commit_wait import Effect, commit_finding
-from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet, files_problem
+from threefold.protect.reports.files_beacon import AgentStatus, BusyFile, SetStatus, WantedSet, files_problem
 from threefold.protect.reports.leader_beacon import LeaderStatus
 
 NOW, NAME = datetime(2026, 1, 1, tzinfo=UTC), "threefold_files"
@@ -114,6 +114,12 @@ def test_no_output_claims_more_than_was_measured(change: dict[str, Any], state: 
     assert (code == 0) == (state == "protected")
     assert line.endswith("rpo_attachments=U;;;0") == (rpo_s is None)
     assert f"unknown {state}" in _text(systems_lines([status, WITHOUT_FILES]))
+
+
+def test_a_slow_file_is_among_the_notes_of_its_set() -> None:
+    status = _status(busy_files=(BusyFile("cache.db", 10**7, ("/cache.db",), "if it is a cache"),))
+    (note,) = systems_json([status])["systems"][0]["files"][0]["notes"]
+    assert 'exclude = ["/cache.db"]' in note
 
 
 def test_without_files_the_status_says_that_they_are_not_protected() -> None:

@@ -8,7 +8,7 @@ from datetime import timedelta
 from typing import Any
 
 from threefold.health.health_feature import HealthFeatures, with_inserted
-from threefold.health.rules.files_condition import SetCondition
+from threefold.health.rules.files_condition import SetCondition, slow_file_note
 from threefold.health.rules.full_line import current_line
 from threefold.health.rules.protection import state_of
 from threefold.health.status.system_status import ProtectionStatus, StandingSeen, SystemStatus
@@ -160,6 +160,9 @@ def _set_json(condition: SetCondition) -> dict[str, Any]:
     """The counts are null unless a running agent reports the set."""
     wanted = condition.wanted
     status = set_record(condition.status) if condition.status else {}
+    notes = list(status.get("notes", ()))
+    if slow := slow_file_note(condition):
+        notes.append(f"{slow.text}; {slow.remedy}")
     return {
         "name": wanted.name,
         "path": status.get("path", wanted.path),
@@ -170,7 +173,8 @@ def _set_json(condition: SetCondition) -> dict[str, Any]:
         "synchronous": condition.synchronous,
         "rpo_seconds": condition.rpo_s,
         **{name: status.get(name) for name in ("files", "bytes", "pending_files", "pending_bytes", "pending_paths")},
-        **{name: status.get(name, ()) for name in ("accepted", "notes")},
+        "accepted": status.get("accepted", ()),
+        "notes": notes,
         "restore": condition.restore and asdict(condition.restore),
         "reasons": [
             {"kind": str(kind), "text": each.text, "hint": each.remedy} for kind, each in condition.faults.items()
