@@ -9,6 +9,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from tests.support.storage.files import contents, keeping, memory_set, stored_contents, write_files
+from tests.support.storage.stored_data import flip_bit, keys_of
 from threefold.storage.files import journal_reader, set_keys
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Horizon
@@ -79,6 +80,16 @@ async def test_an_outdated_listing_does_not_end_the_journal(application, monkeyp
 
     monkeypatch.setattr(SetStores, "listed", nothing)
     assert await stored_contents(application.stores) == application.files
+
+
+async def test_a_damaged_last_entry_of_a_long_run_costs_only_that_entry(application):
+    prefix = set_keys.prefix(set_keys.JOURNAL, application.stores.name)
+    last = keys_of(application.stores.stores, prefix)[-1]
+    for store in application.stores.stores.values():
+        store.objects[last] = flip_bit(store.objects[last], 60)  # in the header
+    async with open_catalogue(application.stores) as catalogue:
+        assert len(catalogue.lost) == 1
+        assert len(await contents(catalogue)) >= len(application.files) - 1
 
 
 async def test_a_slow_prune_ends_and_keeps_the_entries_that_it_has_not_read(application):

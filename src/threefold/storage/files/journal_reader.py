@@ -83,7 +83,8 @@ async def _read_head(stores: SetStores, run: int, first: int, *, thorough: bool)
                 yield each
                 first = each.slot + 1
                 if limit is None and first == long_at:
-                    limit = await _empty_slot_after(stores, run, await _known_end(stores, run, first))
+                    # The search begins after the listed slots, so that a lost entry cannot pass for the end.
+                    limit = await _empty_slot_after(stores, run, max([first, *await _listed_slots(stores, run)]))
         if not thorough:
             return
         # The run seems to end here, but all stores may have lost this slot.
@@ -163,15 +164,18 @@ async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) 
         parallel = min(2 * parallel, _PARALLEL)
 
 
+async def _listed_slots(stores: SetStores, run: int) -> list[int]:
+    prefix, _, _ = set_keys.slot_key(stores.name, run, 0).rpartition("/")
+    return [key.index for key in map(set_keys.parse, await stores.listed(prefix)) if key]
+
+
 async def _known_end(stores: SetStores, run: int, first: int) -> int:
     """Find out whether a run continues beyond the empty slot ``first``, and return how many slots it is known to have.
 
     The last listed entry after that slot says how many slots were on two stores. Without such an entry, the result is
     ``first``.
     """
-    prefix, _, _ = set_keys.slot_key(stores.name, run, 0).rpartition("/")
-    listed = await stores.listed(prefix)
-    later_slots = [key.index for key in map(set_keys.parse, listed) if key and key.index > first]
+    later_slots = [slot for slot in await _listed_slots(stores, run) if slot > first]
     for slot in sorted(later_slots, reverse=True):
         if found := await copies_of(stores, run, slot):
             return found[0].settled
