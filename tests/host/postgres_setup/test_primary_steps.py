@@ -4,7 +4,7 @@ import pytest
 
 from threefold.host.postgres_setup.primary_steps import CommitSettings, wait_settings
 from threefold.kernel.errors import Refused
-from threefold.protect.primary.manager_advice import released_names
+from threefold.protect.primary.manager_advice import names_without_ours, released_names
 
 AGENT = ["threefold_files"]
 
@@ -67,3 +67,16 @@ def test_another_standby_keeps_its_guarantee_and_blocks_no_new_commits() -> None
 )
 def test_the_release_removes_only_our_standbys(current: str, released: str | None) -> None:
     assert released_names(current) == released
+
+
+@pytest.mark.parametrize(
+    ("current", "others"),
+    [
+        ("FIRST 1 (threefold, replica)", 'FIRST 1 ("replica")'),
+        ("any 1 (threefold, r1, r2)", 'ANY 1 ("r1", "r2")'),
+        ("FIRST 3 (threefold, threefold_files, r1)", 'FIRST 1 ("r1")'),
+        ("threefold, *", ""),
+    ],
+)
+def test_the_way_out_also_removes_a_name_that_commits_need_only_while_it_is_connected(current, others) -> None:
+    assert names_without_ours(current) == others

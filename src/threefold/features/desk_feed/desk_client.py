@@ -74,7 +74,7 @@ class DeskClient:
             hint = _IF_AWAY
             if isinstance(cause, ssl.SSLCertVerificationError):
                 hint = "for an own certificate authority, set [desk] ca_file"
-            elif isinstance(cause, ssl.SSLError):
+            elif isinstance(cause, ssl.SSLError) and cause.reason == "WRONG_VERSION_NUMBER":
                 hint = "that port serves no TLS; give the address as `threefold up` prints it at the desk"
             message = f"cannot reach the desk at {self.url}: {error.message}"
             raise Unavailable(message, hint=hint) from None

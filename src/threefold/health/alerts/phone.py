@@ -16,7 +16,7 @@ from threefold.health.alerts.messages import Message
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.network.http_client import HttpRequest, timed_out, try_connection
 from threefold.kernel.process.child_process import python_command, start_child
-from threefold.kernel.protocols.phone_address import PhoneAddress, phone_address
+from threefold.kernel.protocols.phone_address import InvalidAddress, PhoneAddress, phone_address
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings
 
@@ -67,8 +67,8 @@ def receivers(settings: Settings) -> dict[str, AlertReceiver]:
     def phone() -> Phone:
         try:
             return Phone(phone_address(settings.secret(address) if address.startswith(REFERENCE_PREFIXES) else address))
-        except ValueError as error:
-            raise BadInput(f"invalid [alerts] phone: {error}") from None
+        except InvalidAddress as error:
+            raise BadInput(f"invalid [alerts] phone: {error.reason}", hint=error.hint) from None
 
     receiver = AlertReceiver(
         send=lambda message, _: phone().send(message),

@@ -129,12 +129,11 @@ def _failure(process: str, error: Exception) -> WorkFailure:
     Other errors than a ThreefoldError are named only by their type, because their text may contain a secret.
     """
     protects = process == "protect"
-    subject = "the DRaaS server" if protects else f"the {process}"
     own = Origin.SERVICE if protects else None
     if isinstance(error, ThreefoldError):
         hint = error.hint or Command("check")
-        return WorkFailure(f"{subject} failed: {error.message}", hint, protects, error.origin or own)
-    return WorkFailure(f"{subject} failed: {type(error).__name__}", "see `system failed` in its log", protects, own)
+        return WorkFailure(process, error.message, hint, protects, error.origin or own)
+    return WorkFailure(process, type(error).__name__, "see `system failed` in its log", protects, own)
 
 
 def _is_started_by_boot() -> bool:

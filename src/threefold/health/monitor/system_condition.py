@@ -15,6 +15,7 @@ from threefold.health.rules.protection import (
     LeaderSeen,
     StoreSeen,
     about_server,
+    plain_state,
 )
 from threefold.kernel.output.finding import WHAT_STOPS_THE_SERVICE, Finding, Origin, Severity
 from threefold.kernel.output.remedy import Command
@@ -62,10 +63,15 @@ class SystemCondition:
 class WorkFailure:
     """The error that ended this process's work for the system. ``protects``: that work is the DRaaS server."""
 
-    text: str
+    process: str
+    error: str
     hint: str
     protects: bool
     origin: Origin | None = None  # the part that has failed
+
+    @property
+    def text(self) -> str:
+        return f"the {'DRaaS server' if self.protects else self.process} failed: {self.error}"
 
 
 def condition_of(
@@ -137,7 +143,8 @@ def _explained(reason: Finding, cause: WorkFailure | None) -> Finding:
     """Put this process's own error in place of a reason that says only what the stores show."""
     if cause is None:
         return reason
-    return Finding(reason.id, reason.severity, cause.text, cause.hint, origin=cause.origin)
+    plain_cause = f"Threefold failed: {cause.error}"
+    return Finding(reason.id, reason.severity, cause.text, cause.hint, origin=cause.origin, plain_cause=plain_cause)
 
 
 def _precedes_first_write(status: LeaderStatus) -> bool:
@@ -154,4 +161,4 @@ def commits_of(status: LeaderStatus) -> Commits:
 def _store_problem(store: StoreSeen) -> str:
     if store.counts:
         return ""
-    return store.reason or (f"it is {store.state}" if store.takes_writes else "it accepts no writes")
+    return store.reason or (f"it {plain_state(store)}" if store.takes_writes else "it accepts no writes")

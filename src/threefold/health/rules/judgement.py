@@ -35,7 +35,7 @@ from threefold.protect.applications.left_out import LEFT_OUT, LeftOut
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in, waiting_for
-from threefold.protect.primary.manager_advice import NAMES, released_names
+from threefold.protect.primary.manager_advice import NAMES, names_without_ours
 from threefold.protect.primary.manager_advice import hint as change_hint
 from threefold.protect.reports.lost_commits import Loss, loss_reasons
 from threefold.protect.reports.start_failure import StartFailure
@@ -365,9 +365,7 @@ def way_out_by_sql(manager: Manager | None = None, names: str = "") -> str:
     warning = "never on a server that another one has replaced"
     if not names:
         warning += "; keep your own standbys in the value; with Patroni or CloudNativePG, change it there instead"
-    released = released_names(names)
-    value = names if released is None else released
-    change = change_hint(manager, {NAMES: value}, current=names)
+    change = change_hint(manager, {NAMES: names_without_ours(names)}, current=names)
     return Remedy(f"to let waiting commits return, which ends the protection ({warning}): ", change)
 
 

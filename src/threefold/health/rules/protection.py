@@ -461,7 +461,7 @@ def _of_store(store: StoreSeen) -> Finding:
         problem = plain_problem = "takes no writes"
     else:
         problem = f"is {store.state}"
-        plain_problem = _PLAIN_STATES.get(store.state, problem)
+        plain_problem = plain_state(store)
 
     why = f" ({store.reason})" if store.reason else ""
     plain_why = why if says_more(store.name, store.reason) else ""
@@ -476,6 +476,11 @@ def _of_store(store: StoreSeen) -> Finding:
         traits=(Trait.BEHIND,) if store.counts else (),
         plain_cause=f"{store.name} {plain_problem}{plain_why}",
     )
+
+
+def plain_state(store: StoreSeen) -> str:
+    """Return the state of a store in a newcomer's words, which follow its name."""
+    return _PLAIN_STATES.get(store.state, f"is {store.state}")
 
 
 def remedy_of_store(store: StoreSeen) -> str:

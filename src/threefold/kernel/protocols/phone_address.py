@@ -16,7 +16,7 @@ EXAMPLES: Final = {
     "Gotify": "https://HOST/message?token=TOKEN",
     "Telegram": "tgram://BOT_TOKEN/CHAT_ID",
 }
-_INVALID: Final = f"not an address of ntfy, Gotify or Telegram; write {' or '.join(EXAMPLES.values())}"
+_INVALID: Final = ("not an address of ntfy, Gotify or Telegram", " or ".join(EXAMPLES.values()))
 _SCHEMES: Final = r"(?i)(ntfys?|gotifys?|tgram|telegram)://"
 _BOT_PATH: Final = r"/bot([0-9]+:[\w-]+)(/\w*)?"
 # Apprise's addresses, each with the same address as the service writes it.
@@ -28,6 +28,15 @@ _SPELLINGS: Final = {
     r"ntfy(s?)://(.*)": r"http\1://\2",
     r"([\w-]+\.[\w.-]+(?::[0-9]+)?/.*)": r"https://\1",
 }
+
+
+class InvalidAddress(ValueError):
+    """The text is no address of a phone. The message never quotes it, because it has a secret."""
+
+    def __init__(self, reason: str, example: str) -> None:
+        self.reason = reason
+        self.hint = f"write {example}"
+        super().__init__(f"{reason}; {self.hint}")
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -43,7 +52,7 @@ class PhoneAddress:
 
 
 def phone_address(text: str) -> PhoneAddress:
-    """Read an address. Any URL with one name as its path is a topic of ntfy. Raises ValueError."""
+    """Read an address. Any URL with one name as its path is a topic of ntfy. Raises InvalidAddress."""
     url = _web_url(text)
     server = f"{url.scheme}://{url.netloc.rpartition('@')[2]}"
     path = unquote(url.path).rstrip("/")
@@ -52,10 +61,10 @@ def phone_address(text: str) -> PhoneAddress:
         return PhoneAddress("Telegram", server, _chat(query), bot[1])
     if path.endswith("/message"):
         if not re.fullmatch(r"[\w.-]+", query.get("token", ""), re.ASCII):
-            raise ValueError(f"Gotify needs the token of an application; write {EXAMPLES['Gotify']}")
+            raise InvalidAddress("Gotify needs the token of an application", EXAMPLES["Gotify"])
         return PhoneAddress("Gotify", server + path.removesuffix("/message"), token=query["token"])
     if not re.fullmatch(r"/[\w-]{1,64}", path, re.ASCII) or query.keys() - {"auth", "token", "priority"}:
-        raise ValueError(_INVALID)
+        raise InvalidAddress(*_INVALID)
     user, password = _ntfy_login(url, query)
     if user and password:
         return PhoneAddress("ntfy", server, path[1:], user=user, password=password)
@@ -74,7 +83,7 @@ def names_phone(text: str) -> bool:
 
 
 def _web_url(text: str) -> SplitResult:
-    """Return the address as an http or https URL. Raises ValueError."""
+    """Return the address as an http or https URL. Raises InvalidAddress."""
     for pattern, spelling in _SPELLINGS.items():
         if found := re.fullmatch(pattern, text, re.IGNORECASE):
             text = found.expand(spelling)
@@ -85,7 +94,7 @@ def _web_url(text: str) -> SplitResult:
     except ValueError:  # its text quotes the address
         is_valid = False
     if not is_valid:
-        raise ValueError(_INVALID)
+        raise InvalidAddress(*_INVALID)
     return url
 
 
@@ -93,17 +102,17 @@ def _chat(query: dict[str, str]) -> str:
     """Return Telegram's chat, with its thread. Without one, Apprise would choose a person who wrote to the bot."""
     chat = ":".join(query[key] for key in ("chat_id", "message_thread_id") if key in query)
     if "chat_id" not in query or not re.fullmatch(r"(-?[0-9]+|@\w+)(:[0-9]+)?", chat, re.ASCII):
-        raise ValueError(f"Telegram needs the number of the chat; write {EXAMPLES['Telegram']}")
+        raise InvalidAddress("Telegram needs the number of the chat", EXAMPLES["Telegram"])
     return chat
 
 
 def _ntfy_login(url: SplitResult, query: dict[str, str]) -> tuple[str, str]:
-    """Return the user and the password. One without the other is an access token. Raises ValueError."""
+    """Return the user and the password. One without the other is an access token. Raises InvalidAddress."""
     if "auth" not in query:
         return unquote(url.username or ""), query.get("token") or unquote(url.password or "")
     try:  # the header Authorization, in base64 without padding
         kind, value = urlsafe_b64decode(query["auth"] + "==").decode().split()
         user, password = b64decode(value).decode().split(":", 1) if kind.lower() == "basic" else ("", value)
     except ValueError:
-        raise ValueError("its auth is not valid; write https://USER:PASSWORD@HOST/TOPIC") from None
+        raise InvalidAddress("its auth is not valid", "https://USER:PASSWORD@HOST/TOPIC") from None
     return user, password

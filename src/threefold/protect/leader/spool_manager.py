@@ -381,7 +381,7 @@ class SpoolManager:
                 self._end(spool)
                 return
         self._report(
-            "RPO > 0: too few stores answer, commits are kept on this disk alone",
+            "too few stores answer, commits are kept on this disk alone",
             level="error",
             start=str(spool.start),
             file=str(spool.path),

@@ -74,6 +74,14 @@ def released_names(current: str) -> str | None:
     return f"FIRST {len(others)} ({', '.join(map(identifier, others))})" if others else ""
 
 
+def names_without_ours(current: str) -> str:
+    """Return synchronous_standby_names without any name that a connected standby of Threefold would match."""
+    count, listed = parse_standby_names(current) or (0, ())
+    others = [name for name in dict.fromkeys(listed) if not is_ours(name) and name != "*"]
+    method = "ANY" if re.match(r"\s*ANY\s+\d", current, re.IGNORECASE) else "FIRST"
+    return f"{method} {min(count, len(others))} ({', '.join(map(identifier, others))})" if others else ""
+
+
 def is_instance(manager: Manager, name: str) -> bool:
     """Decide whether ``name`` is one that CloudNativePG gives to an instance of the cluster."""
     return re.fullmatch(rf"{re.escape(manager.cluster.lower())}-(\d+|placeholder)", name) is not None
