@@ -1,11 +1,12 @@
 """Each kind of finding that has a command is produced on a real system, and its command shows or removes the cause.
 
 The cases share one system, and run in the order of this file. Each one leaves the system as protected as it found it.
+`ELSEWHERE` lists the tests for the other kinds.
 """
 
 from __future__ import annotations
 
-import json
+import ast
 import os
 import re
 import signal
@@ -13,18 +14,19 @@ import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Any
 
+import psycopg
 import pytest
 
+from tests.support import ROOT
 from tests.support.finding_commands import kinds_with_commands
 from tests.support.monitoring.receivers import Hook, webhook
 from tests.support.ports import free_port
 from tests.support.processes import Process
 from tests.support.sites.drill_reports import drill_result
 from tests.support.sites.protect_process import Site, site, until
-from tests.support.sites.remedies import follow, shown_by
-from tests.support.waiting import Polls
+from tests.support.sites.remedies import follow, remedy_of, shown_by, until_gone
+from tests.support.sites.upgrading import Build
 from threefold.features.drill.reports_wiring import archive_of
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server
@@ -34,26 +36,32 @@ from threefold.upkeep.lost_data.loss_review import record_failed_run
 _PRIMARY = {"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)", "fsync": "on"}
 _UPLOADS = '[[files]]\nname = "uploads"\npath = "uploads"\nexclude = ["*.tmp"]\n'
 
-# The kinds that no test produces together with their command, and what that would need.
-# tests/cli/shared/test_hints.py still parses their commands.
-NOT_RUN = {
-    "check-overdue": "a check without an answer for an hour",
-    "desk-away": "an emergency desk",
-    "desk-feed": "an emergency desk",
-    "files": "an agent that is connected, and has not confirmed yet",
-    "grant-in-dumps": "a system of an earlier release under `threefold up`",
-    "log-new-part": "a primary from a recovery to an earlier moment",
-    "log-production": "a copy of the primary",
-    "log-spool": "a spool",
-    "loss-unknown": "earlier parts of the log that cannot be read",
-    "not-production": "a copy of the primary",
-    "references-unchecked": "a query of the rows that takes too long",
-    "released": "a system under `threefold up`",
-    "several-primaries": "a cluster with two writable nodes",
-    "snapshot-pending": "a new part of the log whose snapshot fails",
-    "source": "a managed database",
-    "upgrade": "a second version of PostgreSQL",
-    "witnesses": "a primary at another address than loopback",
+# The kinds that need another system than the one of this file, by the test that runs their commands.
+ELSEWHERE = {
+    "features/managed_database/test_protection.py::test_the_draas_server_reports_a_dead_follower": ["source"],
+    "health/monitor/test_writable_servers.py::test_a_second_writable_server_is_critical": ["several-primaries"],
+    "health/status/test_status_of_files.py::test_the_status_follows_the_agent_and_its_hints_work": ["files"],
+    "project/docs/test_howto_desk.py::test_the_schedule_feeds_and_reports_what_it_holds_back": [
+        "desk-away",
+        "desk-feed",
+    ],
+    "protect/leader/test_log_parts.py::test_new_part_after_the_primary_removed_unprotected_wal": [
+        "log-new-part",
+        "loss-unknown",
+    ],
+    "protect/leader/test_production.py::test_a_replaced_primary_confirms_nothing_until_a_person_goes_back": [
+        "log-production",
+        "not-production",
+    ],
+    "protect/leader/test_spool.py::test_spool_is_set_aside_after_a_recovery_without_it": ["log-spool"],
+    "system/acceptance/test_existing_database.py::test_up_undoes_a_release_and_moves_an_earlier_grant": [
+        "grant-in-dumps",
+        "released",
+    ],
+    "upkeep/upgrade/test_postgresql.py::test_going_back_before_and_after_the_acceptance": ["upgrade"],
+    "upkeep/upgrade/test_postgresql.py::test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newest": [
+        "snapshot-pending"
+    ],
 }
 
 
@@ -70,27 +78,11 @@ class System:
         alerts = f'[alerts]\nwebhook = "{webhook or self.hook.url}"\ndelay = "1s"\nrefresh = "2s"\n'
         self.here.configure(system=system, more=self.files + alerts + more)
 
-    async def _findings(self, verb: str) -> list[dict[str, Any]]:
-        process = self.here.run(verb, "--json")
-        await process.ended()
-        lines = [json.loads(line) for line in process.output.splitlines() if line.startswith("{")]
-        result = next((each for each in lines if each.get("type") == "result"), {})
-        found = [each for name in ("reasons", "notes", "findings") for each in result.get(name, ())]
-        return [each for each in found if each["severity"] != "ok"]
-
     async def remedy(self, name: str, verb: str = "status") -> str:
-        """Wait until `threefold VERB` has a finding with this id or kind, and return its remedy."""
-        async for _ in Polls(f"{name} in {verb}", output=lambda: self.here.processes[-1].output):
-            for each in await self._findings(verb):
-                if f"{each['id']}/".startswith(f"{name}/") and each["remedy"]:
-                    return each["remedy"]
-        raise AssertionError
+        return await remedy_of(self.here, name, verb)
 
     async def ends(self, *names: str, verb: str = "status") -> None:
-        async for _ in Polls(f"the end of {names}", output=lambda: self.here.processes[-1].output):
-            found = await self._findings(verb)
-            if not any(f"{each['id']}/".startswith(f"{name}/") for each in found for name in names):
-                break
+        await until_gone(self.here, *names, verb=verb)
 
     async def alert(self, fault: str) -> str:
         """Wait for an alert about this fault, and return its hint."""
@@ -162,6 +154,41 @@ async def drills_are_overdue_and_have_failed(system: System) -> None:
     assert await system.remedy("drill", "check") in remedy
     await shown_by(system.here, remedy, "drill run")
     await system.ends("drill", "drill-failed", verb="check")
+
+
+@case("references-unchecked")
+async def the_query_of_the_rows_waits_for_a_lock(system: System) -> None:
+    """The lock is only on the primary, so the drill can run the query."""
+    here = system.here
+    (here.home / "uploads/offer.pdf").write_text("offer")
+    await here.primary.sql("CREATE TABLE attachments AS SELECT 'offer.pdf' AS path")
+    system.files += 'database = "postgres"\nreferences = "SELECT path FROM attachments"\n'
+    system.configure()
+    async with await psycopg.AsyncConnection.connect(here.primary.dsn()) as migration:
+        await migration.execute("LOCK TABLE attachments")
+        remedy = await system.remedy("references-unchecked", "check")
+        await migration.rollback()
+    assert "rows refer to 1 file; all are present" in await shown_by(here, remedy, "drill run")
+    system.files = _UPLOADS
+    system.configure()
+
+
+@case("check-overdue")
+async def a_check_gets_no_answer(system: System) -> None:
+    here = system.here
+    rules = here.primary.server.data_dir / "pg_hba.conf"
+    rules.write_text(f"host closed all 127.0.0.1/32 reject\n{rules.read_text()}")
+    await here.primary.sql("SELECT pg_reload_conf()")
+    await here.primary.sql("CREATE DATABASE closed")
+    system.leader.kill()
+    short_hour = "from threefold.health.monitor import check_runner; check_runner._OVERDUE_S = 1; "
+    impatient = Build(here).start("protect", prelude=short_hour)
+    remedy = await system.alert("check-overdue/applications")
+    assert "cannot read 1 database (closed); admit" in await shown_by(here, remedy, "check")
+    await here.primary.sql("DROP DATABASE closed")
+    impatient.kill()
+    system.leader = await here.protect()
+    await system.ends("check-overdue", "leader", "commit-wait")
 
 
 @case("sheet-outdated", "files-path", "accept-unused", "alerts-unreachable")
@@ -268,7 +295,7 @@ async def the_wait_has_a_limit(system: System) -> None:
     system.configure()
 
 
-@case("recovery-agent", "standby")
+@case("recovery-agent", "standby", "witnesses")
 async def a_second_site_lacks_its_agent(system: System) -> None:
     here = system.here
     port = free_port()
@@ -281,6 +308,14 @@ async def a_second_site_lacks_its_agent(system: System) -> None:
         await system.ends(kind, verb=verb)
         agent.signal(signal.SIGTERM)
         await agent.ended()
+
+    # A primary that only this machine can reach needs no witness. Nothing listens on this address.
+    reachable = f'listen = "0.0.0.0:{here.primary.server.port}"\n'
+    system.configure(f'{home}{reachable}[recovery]\n{away}[failover]\npolicy = "automatic"\n')
+    sentinel = follow(here, await system.remedy("witnesses", "check"), "sentinel")
+    await system.ends("witnesses", verb="check")
+    assert "also monitors the primary" in here.processes[-1].output
+    sentinel.kill()
     system.configure()
 
 
@@ -305,5 +340,21 @@ async def test_each_command_shows_or_removes_the_cause_of_its_finding() -> None:
 def test_each_kind_of_finding_with_a_command_has_a_row() -> None:
     found = kinds_with_commands()
     run = {kind for kinds in CASES.values() for kind in kinds}
-    assert {kind: place for kind, place in found.items() if kind not in {*run, *NOT_RUN}} == {}
-    assert NOT_RUN.keys() <= found.keys() - run
+    elsewhere = {kind for kinds in ELSEWHERE.values() for kind in kinds}
+    assert {kind: place for kind, place in found.items() if kind not in run | elsewhere} == {}
+    assert elsewhere <= found.keys() - run
+
+
+def test_each_listed_test_takes_the_remedies_of_its_kinds() -> None:
+    for test, kinds in ELSEWHERE.items():
+        assert set(kinds) <= _kinds_taken_by(test), test
+
+
+def _kinds_taken_by(test: str) -> set[str]:
+    """Return the kinds that a test, such as "health/test_x.py::test_y", passes to the functions `remedy_*`."""
+    file, name = test.split("::")
+    functions = ast.parse((ROOT / "tests" / file).read_text()).body
+    nodes = (node for each in functions if getattr(each, "name", "") == name for node in ast.walk(each))
+    calls = (each for each in nodes if isinstance(each, ast.Call))
+    ids = (each.args[1].value for each in calls if ast.unparse(each.func).startswith("remedy_"))
+    return {each.partition("/")[0] for each in ids}

@@ -15,6 +15,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.postgres.managed import APP_PASSWORD, ORDER, TIMEOUT_S, ManagedSite, as_application, managed_site
 from tests.support.processes import Process
+from tests.support.sites.remedies import follow, remedy_of, shown_by
 from tests.support.sites.upgrading import Build, empty_cluster, pg_upgrade
 from tests.support.waiting import until
 from threefold.postgres.server.process import Server
@@ -89,7 +90,10 @@ async def test_the_draas_server_reports_a_dead_follower() -> None:
                 return [each["event"] for each in hook.accepted if each["fault"] == "source"]
 
             await until(lambda: events() == ["fault_began"], "message about the missing copy", TIMEOUT_S)
-            await managed.follow()
+            await shown_by(managed.site, await remedy_of(managed.site, "source"), "source init")
+            managed.follower = follow(managed.site, await remedy_of(managed.site, "source"), "source run")
+            await managed.follower.wait_for_output("subscription started", TIMEOUT_S)
+            await managed.following()
             await until(lambda: events()[1:] == ["fault_ended"], "end of the fault", TIMEOUT_S)
             managed.follower.kill()
             await until(lambda: events()[2:] == ["fault_began"], "message about the follower", TIMEOUT_S)

@@ -12,6 +12,7 @@ from tests.support.monitoring.scraping import prometheus, start
 from tests.support.ports import free_port
 from tests.support.sites.lagging import copy_now
 from tests.support.sites.protect_process import Site, site, until
+from tests.support.sites.remedies import remedy_of, shown_by
 from tests.support.waiting import Polls
 from threefold.postgres.server.process import Server
 
@@ -48,6 +49,8 @@ async def test_a_second_writable_server_is_critical() -> None:
                 assert "CRITICAL" in text
                 assert f":{port} " in text
                 assert f":{first.port} " in text
+            shown = await shown_by(here, await remedy_of(here, "several-primaries", "check"), "status")
+            assert "stop PostgreSQL on all but" in shown
             await second.stop("immediate")
             await server.resolves("SeveralPrimaries")
             await until(lambda: messages()[-1]["event"] == "fault_ended", "end of the fault")

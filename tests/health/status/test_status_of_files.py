@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.health.status.test_status import StatusCommand, _commit, _run_sql, protected_site
-from tests.support.fault_proxy import Fault, FaultProxy
+from tests.support.fault_proxy import FINE, Act, Fault, FaultProxy
 from tests.support.sites.protect_process import Site, until
+from tests.support.sites.remedies import remedy_of, shown_by
 from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S
 from threefold.protect.files.restoring.hold import RestoreHold, hold_file, write_hold
@@ -56,6 +59,12 @@ async def test_the_status_follows_the_agent_and_its_hints_work(
         assert "until `threefold recover` has restored" in str((await status.facts())["reasons"])
         held.unlink()
 
+        with ExitStack() as stack:
+            agent = env.run("files", "run", log="files", config=_without_journal(env, stack, media))
+            remedy = await remedy_of(env, "files/media/not-awaited")
+            assert "change this once `threefold files run" in await shown_by(env, remedy, "check")
+            agent.kill()
+
         agent = env.run("files", "run", log="files")
         await until(lambda: _has_counted(status), "the first copy")
         await _follow_hint(env, await _until(status, "do not wait for them"), "do not wait for them")
@@ -81,6 +90,16 @@ async def test_the_status_follows_the_agent_and_its_hints_work(
         env.configure()
         answer = await _until(status, "the stores have the set of files media, but the settings do not")
         assert (answer["stored_sets"], [each["key"] for each in answer["left_out"]]) == (["media"], ["set:media"])
+
+
+def _without_journal(env: Site, stack: ExitStack, more: str) -> Path:
+    """Write settings for an agent whose entries of the journal never arrive, so that it confirms nothing."""
+    urls = {}
+    for name, port in env.ports.items():
+        proxy = stack.enter_context(FaultProxy(port))
+        proxy.selector = lambda head: Act(Fault.BLACK_HOLE) if re.match(r"PUT \S*/files/journal/", head) else FINE
+        urls[name] = f'url = "s3://crm-dr/threefold"\nendpoint = "http://127.0.0.1:{proxy.port}"'
+    return env.configure(stores=urls, more=more, to="agent.toml")
 
 
 async def _names_django(status: StatusCommand) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import ssl
 
 import httpx
@@ -10,7 +11,11 @@ import pytest
 from tests.support.applications.odoo import Odoo, Session
 from tests.support.docs.desk_day import AT_SITE, MAJOR, Day, day
 from tests.support.postgres.cluster import binaries
+from tests.support.sites.remedies import commands_in, faults_in, remedy_in
 from tests.support.waiting import until
+from threefold.features.desk_feed.desk_client import connected_desk
+from threefold.kernel.protocols.desk_protocol import SendingSite, SiteHeartbeat
+from threefold.settings.sections.sections import load
 
 PAGE = "docs/howto/emergency-desk.md"
 SHOP = """
@@ -110,7 +115,23 @@ async def test_the_schedule_feeds_and_reports_what_it_holds_back() -> None:
         await until(lambda: desk_says("would reach 1 of 4"), "the scheduled feed")
         await today.here.primary.sql("DELETE FROM clients WHERE id > 1", dbname="acme")
         await until(lambda: desk_says("would remove 3 of 4 customers"), "the held feed")
-        assert "desk-feed" in (await today.shell.run(f"threefold check --json {AT_SITE}")).output
+        look, agree = commands_in(remedy_in(await check_site(today), "desk-feed"), "desk feed")
+        assert "Nothing was sent" in await today.run(at_site(look))
         assert "--yes" in await today.run(f"threefold desk feed {AT_SITE}", 3)
         assert await desk_says("would reach 1 of 4")
-        assert "3 removed" in await today.run(f"threefold desk feed --yes {AT_SITE}")
+        assert "3 removed" in await today.run(at_site(agree))
+
+        desk = connected_desk(load(today.shell.home / "dr/threefold.toml"))
+        await desk.beat(SendingSite("other", epoch=1, replaces=True), SiteHeartbeat("elsewhere", "1/1", 3600))
+        (connect,) = commands_in(remedy_in(await check_site(today), "desk-away"), "desk connect")
+        assert "is connected" in await today.run(at_site(connect))
+        checked = await check_site(today)
+        assert faults_in(checked, "desk-away") == faults_in(checked, "desk-feed") == []
+
+
+async def check_site(today: Day) -> str:
+    return (await today.shell.run(at_site(["check", "--json"]))).output
+
+
+def at_site(words: list[str]) -> str:
+    return f"threefold {shlex.join(words)} {AT_SITE}"

@@ -13,6 +13,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster
 from tests.support.sites.protect_process import Process, Site, site, until
+from tests.support.sites.remedies import follow, remedy_in, remedy_of, shown_by, until_gone
 from threefold.postgres.server.process import Server
 from threefold.protect.reports.lost_commits import marked
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -62,10 +63,21 @@ async def test_new_part_after_the_primary_removed_unprotected_wal() -> None:
         (log,) = [each for each in result["findings"] if each["name"] == "log"]
         assert log["level"] == "warning"
         assert "begin a new part" in log["detail"]
-        protecting = await env.protect()
+        protecting = follow(env, remedy_in(checking.output, "log-new-part"), "protect")
         assert "has removed its WAL" in (await _event(protecting, "a new part of the log began"))["reason"]
         await _until_snapshot(env, protecting)
         await env.primary.sql("INSERT INTO notes VALUES ('since')")
+
+        # One store is too few to read the earlier part.
+        for name in ("S2", "S3"):
+            env.stores[name].kill()
+        assert "S3 cannot be reached" in await shown_by(env, await remedy_of(env, "loss-unknown"), "list")
+        for name in ("S2", "S3"):
+            env.stores[name].start()
+        for name in ("S2", "S3"):
+            await env.stores[name].ready()
+        await until_gone(env, "loss-unknown")
+
         env.destroy_primary()
         await env.recover()
         assert await _rows(env.primary) == ["since", "while away"]

@@ -7,6 +7,7 @@ import pytest
 from tests.support.sites.guarded import declared, guarded
 from tests.support.sites.other_machine import another_machine, copy_disk
 from tests.support.sites.protect_process import Process, Site, site
+from tests.support.sites.remedies import commands_in, remedy_of, shown_by, until_gone
 from tests.support.waiting import Polls, until
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.settings.sections.sections import load
@@ -48,9 +49,12 @@ async def test_a_replaced_primary_confirms_nothing_until_a_person_goes_back() ->
         assert not commit.done()
         assert (await old.refused("prune"))["exit_code"] == 3
 
+        assert "was replaced" in await shown_by(old, await remedy_of(old, "log-production", "check"), "status")
+        ((_, *options),) = commands_in(await remedy_of(old, "not-production"), "protect")
         refusing.kill()
-        await old.protect("--take-over")
+        await old.protect(*options)
         await commit
+        await until_gone(old, "not-production")
         await _is_not_led(new.begin_protecting(), "the former successor has taken the log")
         assert (await _status(new, "replaced"))["standing"]["replaced_by"]["cause"] == "take-over"
 

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.postgres.cluster import small_disk
 from tests.support.sites.protect_process import Site, commit_clients, site, until
+from tests.support.sites.remedies import follow, remedy_of
 from tests.support.waiting import HANG_S, Polls, delay
 from threefold.storage.quorum import degraded
 from threefold.storage.stores.store import Page
@@ -186,7 +187,8 @@ async def test_spool_is_set_aside_after_a_recovery_without_it() -> None:
         other.signal(signal.SIGTERM)
         assert await other.ended() == 0
         away.rename(env.home / "spool")
-        again = await env.protect()
+        again = follow(env, await remedy_of(env, "log-spool", "check"), "protect")
+        await again.wait_for_output('"streaming"')
         await again.wait_for_output("set aside")
         (kept_file,) = (env.home / "spool").iterdir()
         assert kept_file.name.endswith(".aside")

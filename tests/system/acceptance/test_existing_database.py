@@ -20,10 +20,12 @@ from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.processes import VERB, Process
+from tests.support.sites.remedies import commands_in, faults_in, remedy_in, remedy_in_text
 from tests.support.waiting import until
 from threefold.postgres.server.process import Server
 from threefold.protect.guard.guard_process import guard_pid
 from threefold.settings.home import Home
+from threefold.storage.vault.server_record import grant_rules
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
@@ -157,6 +159,27 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
             assert (await _threefold("list", "--config", home.config))["snapshots"]
         async with _up(home, "store filled", "--new-store", "S1", "--verbose"):
             await primary.sql("CREATE TABLE with_a_new_store ()")
+
+
+async def test_up_undoes_a_release_and_moves_an_earlier_grant(place: Path) -> None:
+    async def output_of(*words: str) -> str:
+        return (await asyncio.to_thread(threefold, *words, "--config", str(home.config))).stdout
+
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
+        await primary.sql("CREATE DATABASE shop")
+        home = await _init(place, primary)
+        async with _up(home, RUNNING, *ADMIN):
+            await primary.sql(grant_rules("threefold"), dbname="shop")  # as an earlier release did
+            for_the_grant = remedy_in(await output_of("check", "--json"), "grant-in-dumps")
+        await _threefold("down", home.folder, "--release", *ADMIN)
+
+        cause = "Threefold is stopped, and commits do not wait for the stores"
+        verb, folder, *options = commands_in(remedy_in_text(await output_of("status"), "released", cause), "up")[0]
+        assert commands_in(for_the_grant, "up") == [[verb]]
+        assert f"with {options[0]}" in for_the_grant
+        async with _up(Home.at(Path(folder)), RUNNING, *options) as up:
+            assert ": protected" in up.output
+            assert faults_in(await output_of("check", "--json"), "grant-in-dumps") == []
 
 
 async def test_up_starts_when_waiting_commits_have_taken_every_connection(place: Path) -> None:

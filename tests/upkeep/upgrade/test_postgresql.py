@@ -12,6 +12,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, binaries, folder
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Process, Site, commit_clients, site, until
+from tests.support.sites.remedies import remedy_of, shown_by
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.upgrading import BEFORE_REGISTRATION, RELEASED, Build, earlier_build, empty_cluster, pg_upgrade
 from threefold.features.failover.failover_wiring import standby_manager_of
@@ -97,6 +98,7 @@ async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newe
         obstacle.touch(mode=0)
         protect = await here.protect()
         await build.status_becomes("unprotected", "its snapshot is not complete")
+        assert "./unreadable" in await shown_by(here, await remedy_of(here, "snapshot-pending"), "snapshot")
         assert "cannot be recovered yet" in (await build.run(*nowhere, code=1))["error"]
         assert "cannot be recovered yet" in (await build.run("upgrade", "finish", code=3))["error"]
         protect.kill()
@@ -132,6 +134,7 @@ async def test_going_back_before_and_after_the_acceptance() -> None:
         await here.protect()
         await here.done("snapshot")
         await build.run("upgrade", "begin", "--to", "18")
+        assert "threefold upgrade finish" in await shown_by(here, await remedy_of(here, "upgrade"), "upgrade check")
         await _upgraded(here)
         result = await build.run("recover", "--into", here.home / "files", "--production")
         assert "the last state of PostgreSQL 15" in str(result["notes"])
