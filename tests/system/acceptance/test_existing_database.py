@@ -175,8 +175,7 @@ async def test_up_undoes_a_release_and_moves_an_earlier_grant(place: Path) -> No
 
         cause = "Threefold is stopped, and commits do not wait for the stores"
         verb, folder, *options = commands_in(remedy_in_text(await output_of("status"), "released", cause), "up")[0]
-        assert commands_in(for_the_grant, "up") == [[verb]]
-        assert f"with {options[0]}" in for_the_grant
+        assert commands_in(for_the_grant, "up") == [[verb, *options]]
         async with _up(Home.at(Path(folder)), RUNNING, *options) as up:
             assert ": protected" in up.output
             assert faults_in(await output_of("check", "--json"), "grant-in-dumps") == []

@@ -67,7 +67,7 @@ async def check_log(
     """
     if spool is not None:
         cause = f"{spool} holds confirmed changes"
-        effect = "`threefold protect` writes them to the log first"
+        effect = "`threefold protect` writes them to the log first, or sets the file aside if the log has gone on"
         return LogCheck(Finding("log-spool", Severity.WARNING, cause, _PROTECT, effect, subject=_NAME))
     rolled_back: dict[str, str] = {}
     try:

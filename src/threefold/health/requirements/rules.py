@@ -534,8 +534,8 @@ def session_findings(facts: Facts) -> Iterator[Finding]:
             f"the right of {facts.role} to read the access rules is granted in {names}",
             Remedy(
                 "-- ",
-                Command("up").quoted,
-                f" with --admin moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n",
+                Command("up", "--admin", "postgres").quoted,
+                f" moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n",
                 f"-- and in {names}:\n{revoke_rules(facts.role)}",
             ),
             "only a superuser can restore a dump of it without errors",
