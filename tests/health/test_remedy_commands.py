@@ -341,7 +341,8 @@ def test_each_kind_of_finding_with_a_command_has_a_row() -> None:
     found = kinds_with_commands()
     run = {kind for kinds in CASES.values() for kind in kinds}
     elsewhere = {kind for kinds in ELSEWHERE.values() for kind in kinds}
-    assert {kind: place for kind, place in found.items() if kind not in run | elsewhere} == {}
+    lacking = {kind: place for kind, place in found.items() if kind not in run | elsewhere}
+    assert lacking == {}, "add a function with @case, or name another test in ELSEWHERE"
     assert elsewhere <= found.keys() - run
 
 

@@ -44,7 +44,7 @@ REFERENCES: dict[str, list[dict[str, Any]]] = {
 
 
 async def test_each_preset_is_recognised_and_its_query_names_its_files() -> None:
-    assert presets().keys() == ROWS.keys()
+    assert presets().keys() == ROWS.keys() == REFERENCES.keys(), "each preset needs an entry in ROWS and in REFERENCES"
     async with cluster(18) as primary, read_only_session(primary.dsn()) as sql:
         await primary.sql("CREATE TABLE attachments ()")  # one table of Redmine is not Redmine
         assert await application_in(sql, "postgres") is None
