@@ -78,7 +78,7 @@ class InitOptions(Options, work="run:init"):
     application: Annotated[
         str | None,
         typer.Option(
-            help="Use this preset: chatwoot, django, odoo, redmine, twenty or zammad. Default: by the tables.",
+            help="Use this preset, such as odoo; an unknown name lists all. Default: by the tables.",
             metavar="NAME",
             rich_help_panel=_EXISTING,
         ),
