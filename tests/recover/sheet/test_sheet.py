@@ -79,7 +79,7 @@ async def test_the_first_sheet_stays_right_and_its_sql_frees_commits(tmp_path: P
         assert await primary.sql("SELECT slot_name FROM pg_replication_slots") == []
 
         await primary.set(synchronous_standby_names='FIRST 2 (threefold, "db-2")')
-        assert "the way to free commits changed" in (await check_sheet(context))[0].cause
+        assert "list of synchronous standbys or its cluster manager changed" in (await check_sheet(context))[0].cause
         await primary.sql(_release(_page(settings, await facts_of_primary(primary.dsn())))[0])
         await primary.set()
         assert await primary.sql("SHOW synchronous_standby_names") == [('ANY 1 ("db-2")',)]

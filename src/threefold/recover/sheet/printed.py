@@ -30,6 +30,9 @@ Essentials = Mapping[str, str]  # by the words for the fact, which are stored; a
 _VERSION: Final = "PostgreSQL's version"
 _DESK: Final = "the emergency desk"
 _AUTHORITY: Final = "the certificate authority of {}"
+_RELEASE: Final = "the way to free commits"
+# Clearer words for messages. The stored ones stay, so that the records of earlier releases are still compared.
+_SHOWN_AS: Final = {_RELEASE: "PostgreSQL's list of synchronous standbys or its cluster manager"}
 _READABLE_BY_ALL: Final = 0o644
 
 
@@ -69,7 +72,7 @@ def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, st
     yield _VERSION, str(facts.major)
     yield "the database's superuser", facts.superuser
     # The members of a cluster change with each fail-over.
-    yield "the way to free commits", str(facts.manager or sorted(other_standbys(facts)))
+    yield _RELEASE, str(facts.manager or sorted(other_standbys(facts)))
     if has_database_service(settings):
         yield "the database's folder", facts.folder_in_container
         yield "the database's service", database_service(settings)
@@ -78,7 +81,7 @@ def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, st
 def changes(printed: Essentials, now: Essentials) -> list[str]:
     """Name the facts that the printed sheet has wrong. A fact that is unknown now counts as unchanged."""
     printed = {_VERSION: "", _DESK: "", **printed}  # a sheet is incomplete without them
-    return [name for name, value in now.items() if printed.get(name, value) != value]
+    return [_SHOWN_AS.get(name, name) for name, value in now.items() if printed.get(name, value) != value]
 
 
 def read_printed(settings: Settings) -> Essentials | None:
