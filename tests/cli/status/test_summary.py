@@ -89,6 +89,13 @@ def test_the_command_to_go_on_is_shown_unless_work_goes_on_within_a_minute(print
     assert all("--now" in printed(stopped(limit_s)) for limit_s in (90, 3600, None))
 
 
+def test_the_way_out_stands_below_the_headline_and_not_below_another_cause(printed):
+    status = stopped(30)
+    other = Finding("loss/1", Severity.WARNING, "3 commits are only in the stores")
+    text = printed(replace(status, assessment=degraded(status.assessment, [other])))
+    assert text.rindex("way out:") < text.index(other.cause)
+
+
 def test_an_outage_hides_neither_another_fault_nor_the_stores_reason(printed):
     status = status_of(silent=ALL, reason="certificate has expired")
     loss = Finding("loss/1", Severity.WARNING, "3 commits are only in the stores", "threefold list")
@@ -109,7 +116,7 @@ def test_a_stopped_up_explains_only_the_postgresql_that_it_runs(has_database):
 
 def test_a_note_is_shown_with_its_remedy(printed):
     note = Finding("sheet-outdated", Severity.NOTE, "the printed sheet is outdated", "threefold keys sheet")
-    assert f"{note.cause} hint: {note.remedy}" in printed(status_of(notes=(note,)))
+    assert f"Note: {note.cause} hint: {note.remedy}" in printed(status_of(notes=(note,)))
 
 
 @pytest.mark.parametrize(("rpo_s", "loss"), [(0, NO_LOSS), (20, "of the last 20 s in docs"), (None, "files of docs")])

@@ -160,7 +160,7 @@ def acceptance_lines(status: ProtectionStatus) -> list[str]:
     """Name the ids of the warnings that can be accepted, unless their hints say how."""
     warnings = [each for each in status.acceptable if each.severity is Severity.WARNING]
     ids = ", ".join(each.id for each in warnings if Trait.NAMES_ACCEPT not in each.traits)
-    return [Finished(escape(f"  to accept a warning, add its id to `accept` in [system]: {ids}"))] if ids else []
+    return [Finished(escape(f"To accept a warning, add its id to `accept` in [system]: {ids}"))] if ids else []
 
 
 def host_lines(hosts: Sequence[HostState]) -> list[str]:
@@ -226,7 +226,7 @@ def gap_lines(status: ProtectionStatus) -> list[str]:
     lines += map(escape, files_remarks(replace(status, accepted=(), notes=())))
     lines += [Finished(escape(f"{each.id}, accepted: {each.text}")) for each in status.accepted]
     for note in status.notes:
-        lines += [Finished(escape(note.text)), *hint_lines(note.remedy)]
+        lines += [Finished(escape(f"Note: {note.text}")), *hint_lines(note.remedy)]
     return lines
 
 

@@ -62,10 +62,10 @@ def protection_lines(
             remedy = Command("up", stopped_folder)
         since = status_words.since(event.cause, status.at)
         lines.append(_further_cause(cause, since) if lines else _headline(status, cause, since))
-        lines += [*_store_reasons(event, status), *hint_lines(remedy)]
+        # The way out belongs to the headline. Its repetitions below the further causes are dropped at the end.
+        lines += [*_store_reasons(event, status), *hint_lines(remedy), *_way_out(assessment)]
         for finding in _own_faults(event):
             lines += [_further_cause(finding.plain.text), *hint_lines(finding.remedy)]
-    lines += _way_out(assessment)
     if not status.standing.reasons:  # otherwise the facts in the stores are those of another server
         lines += [*details.acceptance_lines(status), *details.fork_lines(status)]
     return list(dict.fromkeys(lines))
@@ -83,7 +83,7 @@ def other_lines(whole: SystemStatus, notes: Sequence[str] = (), *, with_routine:
     lines: list[RenderableType] = [escape(loss_sentence(whole, _doubts(whole, notes)))]
     lines += [] if recovery_would_fail(status) else _time_lines(whole.outlook)
     lines += gap_lines(_in_plain_words(status))
-    lines += [escape(each) for each in dict.fromkeys(notes) if not _is_said(each, status)]
+    lines += [escape(f"Note: {each}") for each in dict.fromkeys(notes) if not _is_said(each, status)]
     is_erased = any(each.id == ERASED for each in status.assessment.reasons)
     scope = LineScope(
         is_brief=True,
