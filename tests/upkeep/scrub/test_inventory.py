@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, create_stored_data
+from threefold.cli.shared.output import Output
+from threefold.cli.store import run
 from threefold.cli.store.run import _status_tables
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.health import HealthBook
@@ -38,3 +42,19 @@ async def test_only_a_scrub_shows_that_nothing_is_missing() -> None:
     inventory.scrub.objects = {"S1": 5, "S2": 0, "S3": 0}  # S2 was emptied, and S3 was away
     inventory.stores[1].found = {"missing": 5}
     assert missing() == ["0", "5", "?"]
+
+
+async def test_a_refusing_store_has_no_count_and_its_hint_fits_the_terminal(monkeypatch, capsys) -> None:
+    system = await create_stored_data()
+    inventory = await take_inventory(system.stores, KEYRING, CLOCK, HealthBook(NAMES))
+    inventory.stores[0].trouble, inventory.stores[0].hint = "S1 answered 403", "copy both keys again; " * 8
+    monkeypatch.setattr(run, "take_inventory", AsyncMock(return_value=inventory))
+    monkeypatch.setattr(run, "_running_leader", AsyncMock(return_value=None))
+    monkeypatch.setattr(run, "_roles", lambda _: dict.fromkeys(NAMES, "member"))
+    monkeypatch.setenv("COLUMNS", "80")
+    parts = Mock(stores=system.stores, all_stores=system.stores, clock=CLOCK)
+
+    await run.status(Mock(open=lambda _: nullcontext(parts), output=Output(), settings=Mock(store=())))
+    lines = capsys.readouterr().out.splitlines()
+    assert ["S1", "member", "?"] in [line.split()[:3] for line in lines]
+    assert max(map(len, lines)) <= 80

@@ -135,7 +135,7 @@ async def status(given: StoreStatusOptions) -> None:
         "score_formula": FORMULA,
         "without_log": list(statuses.uninitialised),
     }
-    given.output.result(facts, *_status_tables(inventory, roles, given.settings), *_without_log(statuses))
+    given.output.report(facts, *_status_tables(inventory, roles, given.settings), *_without_log(statuses))
 
 
 async def _running_leader(parts: Components) -> LeaderStatus | None:
@@ -213,8 +213,8 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str], settings: Set
         rows.add_row(
             each.name,
             roles[each.name],
-            str(each.total.objects) + (" [red]?[/]" if each.trouble else ""),
-            *(size(held.bytes) for held in holds),
+            "[red]?[/]" if each.trouble else str(each.total.objects),
+            *("?" if each.trouble else size(held.bytes) for held in holds),
             *(str(each.found.get(what, 0)) if is_scrubbed else "?" for what in ("missing", "damaged")),
             "[red]no writes[/]" if each.refusal else answered,
             f"{each.today.p50_ms:.1f} ms",
@@ -234,7 +234,7 @@ def _trouble(store: StoreStatus, address: str | None) -> list[str]:
         return []
     if not reason.startswith(store.name):
         reason = f"{store.name}: {reason}"
-    effect = "its counts are incomplete" if store.trouble else "it takes no writes"
+    effect = "its counts are unknown" if store.trouble else "it takes no writes"
     cause = f" ({store.cause})" if store.cause else ""
     hint = store.hint or "`threefold check` tests the store, and says what to repair"
     return [
