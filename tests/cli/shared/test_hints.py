@@ -189,6 +189,7 @@ def test_a_user_who_forgets_sudo_gets_the_command_with_it(place: Path) -> None: 
     done = subprocess.run(command, cwd=place, env={"PATH": str(place)}, capture_output=True, text=True, check=False)
     said = re.sub(r"\\\n *", "", done.stderr)
     assert re.findall(r"run:\s+sudo .*?threefold (.*)", said) == lines, said
+    assert said.startswith("error: threefold.toml not found\nhint: if the settings are in a folder that is closed")
 
 
 def test_a_package_names_the_pages_of_its_manual_by_their_paths(tmp_path: Path, monkeypatch) -> None:

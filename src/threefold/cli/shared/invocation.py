@@ -96,8 +96,8 @@ def with_sudo_hint(error: ThreefoldError, arguments: Sequence[str]) -> Threefold
     if (denied := _denied_path(error)) and _is_foreign(denied):
         error.hint = _as_root(arguments)
     elif isinstance(error, NoSettings) and (closed := _closed_folder(arguments)):
-        error.message += f", and this user may not look into {closed}"
-        error.hint = f"if the settings are there, {_as_root(arguments)}\notherwise {error.hint}"
+        guess = f"if the settings are in a folder that is closed to this user, such as {closed}"
+        error.hint = f"{guess}, {_as_root(arguments)}\notherwise {error.hint}"
     return error
 
 
