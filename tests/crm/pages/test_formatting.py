@@ -112,3 +112,13 @@ def test_a_link_has_only_the_address_or_the_one_number_of_its_text() -> None:
         assert f'href="tel:{dialled}"' in parts.phone_link(number)
     for text in ("030 123456 / 030 654321", "Mo-Fr 9-17: 030 123456", "1-800-FLOWERS"):
         assert "href" not in parts.phone_link(text)
+
+
+def test_without_a_company_name_the_offline_page_of_employees_keeps_the_usual_header() -> None:
+    def header(**context: object) -> str:
+        page = ENVIRONMENT.get_template("offline.html").render(site=ServingSite(), kinds=["question"], **context)
+        return page.partition('id="away-company">')[2].partition("<")[0]
+
+    assert header(company="", for_employee=True) == "Threefold"
+    assert header(company="Acme", for_employee=True) == "Acme"
+    assert header(company="", for_employee=False) == ""  # the script shows the host, which customers know
