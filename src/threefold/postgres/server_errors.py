@@ -35,7 +35,8 @@ _HBA = (
     "; with Patroni or CloudNativePG, add it to their pg_hba list"
 )
 
-_PASSWORD = f"check system.password, and the role in system.dsn; {_OR_CREATE}"
+_IN_PSQL = 'in psql, \\password "<role>" gives the role that password'
+_PASSWORD = f"check system.password, and the role in system.dsn; {_IN_PSQL}; {_OR_CREATE}"
 _RETRIED = "it is retried automatically"
 _UNREACHABLE = "is it running, and is the address in system.dsn right?"
 

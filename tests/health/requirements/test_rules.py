@@ -258,3 +258,9 @@ def test_a_starting_server_is_named_in_place_of_the_agents_scan(ours: tuple[Stan
     facts = replace(with_settings(synchronous_standby_names=BOTH), standbys=(*ours, replace(AGENT, confirms=False)))
     findings = judge(facts, sync=True, application_name="threefold", awaited=("threefold_files",), is_starting=True)
     assert [each.cause for each in findings if each.is_fault] == ["the DRaaS server is starting, and does not lead yet"]
+
+
+def test_an_absent_standby_of_the_user_is_named() -> None:
+    facts = with_settings(synchronous_standby_names="FIRST 2 (threefold, replica)")
+    assert [each.id for each in bad(facts)] == ["standby-absent/replica"]
+    assert bad(replace(facts, standbys=(DRAAS_SERVER, StandbyFacts("replica", "streaming", "sync")))) == []

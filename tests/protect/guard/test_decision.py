@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import signal
 
 import psycopg
@@ -130,3 +131,19 @@ async def test_a_guard_that_cannot_log_in_says_so_and_takes_the_new_password() -
         file.write_text("rotated")
         await commit
         assert "cannot watch the primary" not in system.guard.output
+
+
+async def test_a_decision_is_refused_at_once_if_commits_wait_for_a_standby_of_the_user() -> None:
+    async with guarded(max_wait="forever", files=False) as system:
+        primary = system.here.primary
+        await primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'FIRST 2 (threefold, own)'")
+        await primary.sql("SELECT pg_reload_conf()")
+        async for _ in Polls("the new setting"):
+            if "own" in str(await primary.sql("SHOW synchronous_standby_names")):
+                break
+        await (decision := system.here.run("guard", "--now")).ended()
+        said = " ".join(decision.output.split())
+        assert "(not own)" in said
+        for statement in re.findall(r"(?:ALTER SYSTEM|SELECT) [^;]+", said):
+            await primary.sql(statement)
+        await primary.sql("INSERT INTO uploads VALUES ('returns')")

@@ -144,7 +144,11 @@ SCANNING = replace(AGENT, sync_state="async", flushed=None)
         ({"senders": (AGENT, AGENT)}, ["unconfirmed: .*share an application_name"]),
         ({"standby_names": "ANY 1 (threefold, threefold_files)"}, [r"unconfirmed: .*'FIRST 2 \(threefold, threef"]),
         ({"standby_names": "", "senders": (OURS, SCANNING)}, [r"unconfirmed: .*when threefold_files conf.*FIRST 2"]),
-        ({"standby_names": "FIRST 3 (threefold, threefold_files, replica)"}, ["blocked: .*needs 3 standbys, and 2"]),
+        (
+            {"standby_names": "FIRST 3 (threefold, threefold_files, replica)"},
+            [r"blocked: .*needs 3 standbys, and 2 .*not replica.*max_wait.*'FIRST 2 \(threefold, threefold_files\)'"],
+        ),
+        ({"standby_names": "ANY 2 (threefold, threefold_files, replica)"}, [r"(?s)unconf.*no longer wait for replica"]),
         (
             {"standby_names": "FIRST 3 (threefold, threefold_files, threefold_files_b)"},
             [r"blocked: the files agent threefold_files_b .*'FIRST 2 \(threefold, threefold_files\)'"],

@@ -19,6 +19,7 @@ from threefold.health.status.collector import read_holds
 from threefold.host.serving.guard_recorder import read_knowledge
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.finding import Finding, Trait
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.login_refusal import refusal_of
@@ -33,6 +34,7 @@ from threefold.protect.guard.process_lock import guard_is_frozen, is_running, st
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.leader.production_choice import judge_despite
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION, PrimaryAddress
+from threefold.protect.primary.commit_wait import problems
 from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 40.0
@@ -57,6 +59,7 @@ async def go_on_now(given: GuardOptions) -> None:
         if deposed := knowledge.deposed(reading.server):
             hint = "its commits would be lost: stop the application here, and see `threefold status`"
             raise Refused(f"this primary must not confirm commits: {deposed}", hint=hint)
+        await _require_our_wait(primary)
         if not reading.ours or works:
             text = "The protection works, and commits return" if reading.ours else "Commits do not wait for Threefold"
             output.result({"going_on": False, "pid": guard_pid(settings)}, f"{text}: nothing was changed.")
@@ -100,6 +103,16 @@ async def _look(settings: Settings) -> tuple[Knowledge, bool, bool]:
                 await cancel_and_wait(measuring)
             return known.updated(news), True, holds
     return known, False, False
+
+
+async def _require_our_wait(primary: PrimaryAddress) -> None:
+    """Raise Unavailable if commits wait for something else than Threefold, so that the guard cannot free them."""
+    found: tuple[Finding, ...] = ()
+    with suppress(ThreefoldError), closing(PrimaryLink(primary, SystemClock(), _SESSION)) as link:
+        found = problems((await link.ask()).state, sync=True)
+    for each in found:
+        if each.blocks_commits and Trait.FOREIGN_WAIT in each.traits:
+            raise Unavailable(f"nothing was changed, because {each.text}", hint=each.remedy)
 
 
 async def _hand_over(given: GuardOptions, primary: PrimaryAddress, session: GuardSession, first: Reading) -> None:

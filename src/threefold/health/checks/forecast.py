@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.kernel.output.finding import Finding, Severity, Trait
+from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.output.words import duration, size
 
@@ -58,7 +58,8 @@ class PrimaryOutlook:
 
 def of_rejected_login(message: str, hint: str) -> Finding:
     """Build the warning that Threefold's role cannot log in, so that commits stop with the next new connection."""
-    return Finding(ROLE, Severity.WARNING, f"Threefold's role cannot log in, so {_STOPS}: {message}", hint)
+    cause = f"Threefold's role cannot log in, so {_STOPS}: {message}"
+    return Finding(ROLE, Severity.WARNING, cause, hint, explained_by=(Origin.SERVICE,))
 
 
 def of_primary(outlook: PrimaryOutlook, own_slot: str) -> Forecast:

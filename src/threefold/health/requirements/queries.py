@@ -42,7 +42,8 @@ async def query_primary(dsn: str, slot: str) -> Facts:
     async with read_only_session(dsn) as sql:
         (who,) = await sql.rows(
             "SELECT rolname, rolreplication OR rolsuper AS replication, pg_is_in_recovery() AS in_recovery,"
-            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor"
+            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor,"
+            " pg_get_userbyid(10) AS superuser"  # BOOTSTRAP_SUPERUSERID
             " FROM pg_roles WHERE rolname = current_user"
         )
         # Only the server's own values. Those that ALTER ROLE or ALTER DATABASE override are read separately.
@@ -58,6 +59,7 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             role=who["rolname"],
             replication=who["replication"],
             monitor=who["monitor"],
+            superuser=who["superuser"],
             in_recovery=who["in_recovery"],
             settings={row["name"]: row["setting"] or "" for row in settings} | await _hidden(dsn, settings),
             pending_restart=tuple(row["name"] for row in settings if row["pending_restart"]),

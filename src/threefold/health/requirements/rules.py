@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import timedelta
 
@@ -31,7 +31,7 @@ from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.protect.primary import manager_advice as advice
 from threefold.protect.primary.agent_links import agent_command
-from threefold.protect.primary.cluster_manager import Tool
+from threefold.protect.primary.cluster_manager import Tool, is_ours
 from threefold.protect.primary.commit_rules import FILES_STANDBY, canonical, listed_standbys, our_ack_is_required
 from threefold.protect.primary.primary_facts import Facts, Override, StandbyFacts
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
@@ -214,6 +214,22 @@ def _commits_wait(
             plain_consequence="commits hang until Threefold runs",
         )
     yield from _listed_agents(facts, listed, agents, wanted)
+    if facts.manager is None:  # a manager also lists names that need not be connected
+        yield from _absent_standbys(facts, [each for each in dict.fromkeys(listed) if not is_ours(each, us)])
+
+
+def _absent_standbys(facts: Facts, others: Sequence[str]) -> Iterator[Finding]:
+    """Warn of each of the user's own standbys that every commit waits for, and that is not connected."""
+    for other in others:
+        if not _streams(facts, other):
+            yield Finding(
+                f"standby-absent/{other}",
+                Severity.WARNING,
+                f"every commit waits for {other}, which is not connected",
+                remedy="-- start that standby, or take it out of synchronous_standby_names",
+                consequence="commits hang until it runs, also with max_wait",
+                subject="standby",
+            )
 
 
 def _listed_agents(facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...], wanted: str) -> Iterator[Finding]:
@@ -534,7 +550,7 @@ def session_findings(facts: Facts) -> Iterator[Finding]:
             f"the right of {facts.role} to read the access rules is granted in {names}",
             Remedy(
                 "-- ",
-                Command("up", "--admin", "postgres").quoted,
+                Command("up", "--admin", facts.superuser).quoted,
                 f" moves it. By hand, in postgres:\n{grant_rules(facts.role)}\n",
                 f"-- and in {names}:\n{revoke_rules(facts.role)}",
             ),

@@ -17,7 +17,7 @@ _SAME_END_S: Final = 60.0  # a failing DRaaS server writes its last beacon just 
 
 
 def with_servers_failure(
-    assessment: Assessment, failures: Sequence[StartFailure], leader: LeaderSeen | None
+    assessment: Assessment, failures: Sequence[StartFailure], leader: LeaderSeen | None, commits: Commits
 ) -> Assessment:
     """Begin with the error of a DRaaS server that does not work yet, in place of "stopped", "silent" or "starting"."""
     failure = _failure_of(APPLICATION_NAME, failures)
@@ -35,7 +35,12 @@ def with_servers_failure(
         traits=(Trait.ENDED,),
     )
     failed = replace(failed, plain_cause=f"Threefold failed: {failure.message}")
-    others = (each for each in assessment.reasons if each.id != failed.id)
+    others = [each for each in assessment.reasons if each.id != failed.id]
+    if commits.is_login_refused and commits.error == failure.message:  # PostgreSQL works, and there is one cause
+        others = [
+            replace(each, origin=None, explained_by=(Origin.SERVICE,)) if each.id == "primary" else each
+            for each in others
+        ]
     return Assessment(Protection.UNPROTECTED, False, (failed, *others))
 
 

@@ -302,7 +302,7 @@ def _of_commits(core: Core, full_line: Sequence[Finding], setup: Setup) -> Asses
     )
     if not any(each.id == "stores" and each.severity is Severity.CRITICAL for each in found.reasons):
         found = _with(found, full_line)
-    found = with_servers_failure(found, core.failures, core.leader)
+    found = with_servers_failure(found, core.failures, core.leader, core.commits)
     if core.held_back is not None:
         found = Assessment(Protection.UNPROTECTED, False, (core.held_back, *found.reasons))
 

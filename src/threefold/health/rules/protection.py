@@ -28,6 +28,10 @@ _EPOCH_BEGINS_S: Final = 5.0
 START_HINT: Final = Remedy("if this lasts, see its log and ", Command("store status").quoted)
 _PROTECT: Final = Command("protect")
 _STORE_STATUS: Final = Command("store status")
+_REACH_PRIMARY: Final = Remedy(
+    "is PostgreSQL running, and reachable from here? ", Command("check").quoted, " also tests the login"
+)
+_REPAIR_LOGIN: Final = Remedy(Command("check").quoted, " shows how to repair the login")
 _PLAIN_STATES: Final = {"not voting": "does not count for commits", "filling": "is receiving its copy"}  # of a store
 _VOTING: Final = frozenset({"voting", "behind"})
 
@@ -251,9 +255,7 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
             "primary",
             Severity.UNKNOWN,
             f"{unknown}: {commits.error}",
-            Remedy(
-                "is PostgreSQL running, and reachable from here? ", Command("check").quoted, " also tests the login"
-            ),
+            _REPAIR_LOGIN if commits.is_login_refused else _REACH_PRIMARY,
             since_s=commits.since_s,
             origin=Origin.DATABASE,
             plain_failure=f"Threefold cannot query PostgreSQL: {commits.error}",

@@ -236,6 +236,9 @@ class GuardRecorder:
             return
         async with self._alerting:
             order, notifier = self._order, self._notifier
+            if order.confirms and not (order.refusal or order.refused_login):
+                # This comes first: an alert about the period would repeat an open fault that nobody can save.
+                await notifier.announce(guard_faults.LIMITED_AGAIN)
             unended = [each for each in order.periods if each.key not in ended]
             if unended and self._has_confirmed and guard_faults.GOES_ON not in notifier.log.open_faults():
                 detail = await self._seen_in_stores()
@@ -252,8 +255,6 @@ class GuardRecorder:
                 way_out = way_out_by_sql() if order.is_unable else self._way_out
                 hint = _DEPOSED_HINT if order.is_deposed else way_out
                 await notifier.announce(guard_faults.unlimited(order.refusal, hint))
-            elif order.confirms:
-                await notifier.announce(guard_faults.LIMITED_AGAIN)
 
     def _failure_of_server(self) -> StartFailure | None:
         """Return the error of this machine's DRaaS server. One that is still connected would confirm the commits."""

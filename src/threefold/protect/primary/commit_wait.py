@@ -20,13 +20,14 @@ from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_rules import (
     FILES_STANDBY,
     Confirmed,
+    all_required,
     canonical,
     confirmed,
     listed_standbys,
     our_ack_is_required,
     parse_standby_names,
 )
-from threefold.protect.primary.manager_advice import NAMES, hint, standby_names
+from threefold.protect.primary.manager_advice import NAMES, hint, replaced_standbys, standby_names
 from threefold.protect.primary.primary_facts import Override
 
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
@@ -206,6 +207,8 @@ def _not_required(state: PrimaryState, us: str) -> Finding:
 
     if us.lower() in listed_standbys(names) or "*" in names:
         text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
+        if state.manager is None and (gone := replaced_standbys(None, names, state.wanted_names(us))):
+            advice = Remedy.of_steps(advice, gone)
         return commit_finding(Effect.UNCONFIRMED, text, advice)
     value = repr(names) if names.strip() else "empty"
     text = f"commits do not wait for the stores: synchronous_standby_names is {value}"
@@ -303,7 +306,7 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
         agents = [name for name in missing if name.startswith(FILES_STANDBY)]
         yield from (_missing_agent(state, name, us) for name in agents)
         if not missing or missing != agents:
-            yield _missing_standby(state, needed=count, connected=len(others) + 1)
+            yield _missing_standby(state, [name for name in missing if name not in agents], connected=len(others) + 1)
     for link in state.agent_links or ():
         if link.awaited and link.lag_s >= _STALLED_S:
             yield _stalled_agent(state, link.name)
@@ -350,10 +353,14 @@ def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Findi
         )
 
 
-def _missing_standby(state: PrimaryState, *, needed: int, connected: int) -> Finding:
-    """Describe the problem that commits wait for a standby that is not ours. The guard does not take its place."""
+def _missing_standby(state: PrimaryState, absent: list[str], *, connected: int) -> Finding:
+    """Describe the problem that commits wait for standbys that are not ours. The guard does not take their place."""
+    needed, listed = parse_standby_names(state.standby_names) or (1, ())
     text = f"{state.standby_names!r} needs {needed} standbys, and {connected} are connected"
-    advice = "start the other standby, or take it out of synchronous_standby_names"
+    if absent:
+        text += f" (not {', '.join(absent)})"
+    without = state.names_hint(all_required(name for name in listed if name not in absent))
+    advice = Remedy("max_wait does not end this wait: start the other standby; or to go on without it, ", without)
     if state.manager is not None:
         advice = Remedy(
             "start the other standby; ", Command("check").quoted, " shows a value that holds after a fail-over"

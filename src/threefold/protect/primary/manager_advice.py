@@ -90,14 +90,12 @@ def is_instance(manager: Manager, name: str) -> bool:
 def replaced_standbys(manager: Manager | None, current: str, wanted: str) -> str:
     """Warn which standbys commits cease to wait for if synchronous_standby_names changes to ``wanted``.
 
-    Returns "" if there are none, and for a server without a manager.
+    Returns "" if there are none.
     """
     gone = [name for name in dict.fromkeys(listed_standbys(current)) if name not in listed_standbys(wanted)]
     gone = [name for name in gone if not is_ours(name)]
-    if manager is None:
-        return ""
-    if manager.tool is Tool.CLOUDNATIVEPG:
-        gone = [name for name in gone if not is_instance(manager, name)]
+    if manager is None or manager.tool is Tool.CLOUDNATIVEPG:
+        gone = [name for name in gone if name != "*" and not (manager and is_instance(manager, name))]
         return f"With this change, commits no longer wait for {', '.join(gone)}." if gone else ""
     if not gone:
         return ""

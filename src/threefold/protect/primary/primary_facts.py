@@ -137,6 +137,7 @@ class Facts:
     pooled: bool = False  # the DSN leads to a connection pooler
     reads_rules: bool = True  # the role may read the rules of pg_hba.conf
     misplaced_grants: tuple[str, ...] = ()  # the applications' databases in which that is granted
+    superuser: str = "postgres"  # the role that initdb has created
     has_maintenance_login: bool = True  # the role can log in to postgres or template1
     manager: Manager | None = None
     nodes: tuple[NodeFacts, ...] = ()  # empty for a plain server that is the only host
