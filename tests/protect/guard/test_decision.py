@@ -137,13 +137,13 @@ async def test_a_decision_is_refused_at_once_if_commits_wait_for_a_standby_of_th
     async with guarded(max_wait="forever", files=False) as system:
         primary = system.here.primary
         await primary.sql("ALTER SYSTEM SET synchronous_standby_names = 'FIRST 2 (threefold, own)'")
-        await primary.sql("SELECT pg_reload_conf()")
-        async for _ in Polls("the new setting"):
-            if "own" in str(await primary.sql("SHOW synchronous_standby_names")):
-                break
+        del primary.server.settings["synchronous_standby_names"]  # the command line would override the SQL
+        await primary.server.stop("fast", timeout=50)
+        await primary.server.start()
+        waiting = await primary.begin_unconfirmed("INSERT INTO uploads VALUES ('waits')")
         await (decision := system.here.run("guard", "--now")).ended()
         said = " ".join(decision.output.split())
         assert "(not own)" in said
         for statement in re.findall(r"(?:ALTER SYSTEM|SELECT) [^;]+", said):
             await primary.sql(statement)
-        await primary.sql("INSERT INTO uploads VALUES ('returns')")
+        await waiting
