@@ -44,3 +44,29 @@ async def test_an_order_reaches_the_child_although_the_guard_takes_no_further_st
         await until(lambda: confirms() == [False, True, False], "withdrawal")
     finally:
         await cancel_and_wait(running)
+
+
+@pytest.mark.parametrize(("dsn", "has_tried"), [("host=a", True), ("host=b", False)])
+async def test_changed_settings_renew_the_wait_for_news_only_for_another_primary(dsn, has_tried, tmp_path, monkeypatch):
+    (received := tmp_path / "received").touch()
+    tells_once = """print('{"standing": null, "ended": []}', flush=True)\n"""
+    monkeypatch.setattr(resident, "CHILD", (sys.executable, "-c", tells_once + COPY, str(received)))
+    monkeypatch.setattr(resident, "_SILENT_S", HANG_S)
+    recorder = RecorderProcess(Mock(encode=lambda: b"first\n", dsn="host=a"), SystemClock())
+
+    def has_second_child() -> bool:
+        recorder.set_order(Order())
+        return "second" in received.read_text()
+
+    running = asyncio.create_task(recorder.run())
+    try:
+        recorder.set_order(Order())
+        await until(lambda: recorder.has_tried, "the first attempt")
+        monkeypatch.setattr(resident, "CHILD", (sys.executable, "-c", COPY, str(received)))
+        recorder.plan = Mock(encode=lambda: b"second\n", dsn=dsn)
+        await until(has_second_child, "the second child")
+        assert recorder.has_tried == has_tried
+        recorder.set_order(None)
+        assert not recorder.has_tried
+    finally:
+        await cancel_and_wait(running)

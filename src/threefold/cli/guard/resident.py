@@ -173,6 +173,7 @@ class RecorderProcess:
         Commits never wait for a child that is not running. The next one gets the order, also from the next guard.
         """
         self._order = order
+        self.has_tried = self.has_tried and order is not None
         self._write(order or Order())
         self._ordered.set()
 
@@ -202,7 +203,9 @@ class RecorderProcess:
             done.pop().result()
         finally:
             await cancel_and_wait(*tasks)
-            self.news, self.has_tried = None, False
+            # Commits wait beyond the limit for the first attempt. Changed settings must not cause that wait again.
+            continues = self._order is not None and self.plan is not plan and self.plan.dsn == plan.dsn
+            self.news, self.has_tried = None, self.has_tried and continues
             child.stdin.close()
             with suppress(TimeoutError):
                 async with asyncio.timeout(_END_S):
