@@ -25,7 +25,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural
 from threefold.protect.components import primary_of
 from threefold.protect.guard.guard_process import stop_guard
-from threefold.protect.guard.guard_wiring import is_known_not_production
+from threefold.protect.guard.guard_wiring import stores_may_lack_commits
 from threefold.protect.leader.production_choice import withdraw_open_fork
 from threefold.settings.home import Home, superuser_of
 
@@ -45,7 +45,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     removed = remove_services(home, RestartCallbacks(output.warn, output.note))
     stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
     lines += [f"Removed {plural(len(removed), 'unit')} of systemd."] if removed else []
-    assurance = "" if is_known_not_production(home.settings) else " No confirmed change is lost."
+    assurance = "" if stores_may_lack_commits(home.settings) else " No confirmed change is lost."
     lines += [f"Stopped: {', '.join(stopped)}.{assurance}"] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}

@@ -55,12 +55,12 @@ def down(given: DownOptions) -> None:
 
 
 def _assurance(home: Path) -> str:
-    """Return the message that no change is lost, or "" if the primary is a copy or replaced."""
-    from threefold.protect.guard.guard_wiring import is_known_not_production  # noqa: PLC0415 - slow imports
+    """Return the message that no change is lost, or "" if the stores may lack one."""
+    from threefold.protect.guard.guard_wiring import stores_may_lack_commits  # noqa: PLC0415 - slow imports
     from threefold.settings.sections.sections import load  # noqa: PLC0415
 
     with suppress(ThreefoldError):
-        if is_known_not_production(load(home / local_files.SETTINGS)):
+        if stores_may_lack_commits(load(home / local_files.SETTINGS)):
             return ""
     return " No confirmed change is lost."
 

@@ -38,7 +38,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import python_command, start_child
-from threefold.protect.guard.guard_wiring import start_marks
+from threefold.protect.guard.guard_wiring import start_marks, stores_may_lack_commits
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.no_credentials import credential_warnings
@@ -69,7 +69,8 @@ def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> ServiceOffer:
     if hand_over.is_complete(home.folder):
         report_hand_over(output)
     elif existing is None:
-        output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
+        assurance = "" if stores_may_lack_commits(home.settings) else "; no confirmed change is lost"
+        output.result({"stopped": True}, f"everything is stopped{assurance}")
     else:
         facts, lines = stop_report(home, existing.primary if existing.began else None, output)
         output.report(facts, *lines)

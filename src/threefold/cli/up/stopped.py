@@ -17,14 +17,14 @@ from threefold.cli.shared.output import Output
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.json_value import json_value
-from threefold.protect.guard.guard_wiring import is_known_not_production, start_marks
+from threefold.protect.guard.guard_wiring import start_marks, stores_may_lack_commits
 from threefold.settings.home import Home
 
 
 def stop_report(home: Home, primary: ExistingPrimary | None, output: Output) -> tuple[dict[str, Any], list[str]]:
     """Return the JSON fields and the text. ``primary`` is None if its protection had not begun."""
     facts, lines = execute(after_stop(home, primary), output) if primary else ({}, [])
-    assurance = "" if is_known_not_production(home.settings) else "; no confirmed change is lost"
+    assurance = "" if stores_may_lack_commits(home.settings) else "; no confirmed change is lost"
     return {"stopped": True, **facts}, [f"Threefold is stopped{assurance}.", *lines]
 
 

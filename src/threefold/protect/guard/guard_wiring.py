@@ -29,9 +29,10 @@ def start_marks(settings: Settings) -> StartMarks:
     return StartMarks(settings.folder, settings.system.name, guard_folder(settings))
 
 
-def is_known_not_production(settings: Settings) -> bool:
-    """Decide whether the primary was last judged a copy or replaced. The stores then lack its newer commits."""
-    return guard_files(settings).role() is not None
+def stores_may_lack_commits(settings: Settings) -> bool:
+    """Decide whether an unprotected period has not ended, or the primary was last judged a copy or replaced."""
+    files = guard_files(settings)
+    return bool(files.periods()) or files.role() is not None
 
 
 def store_addresses(settings: Settings) -> tuple[str, ...]:
