@@ -41,6 +41,7 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
                     break
             assert "S2" in leader.reason
             assert "did not answer in time" in leader.reason
+            assert ": " not in leader.reason  # no store is named twice
             assert {line.name: line.state for line in leader.stores} == {
                 "S1": "voting",
                 "S2": "silent",

@@ -114,7 +114,7 @@ class LogDelay:
         is_draining = not stream.connected and stream.waits_for_line
         if stream.oldest_waiting() <= WAITING_S or (is_draining and not stream.spools):
             return "streaming" if stream.connected else "waiting-for-primary", epoch.reason
-        silent = [f"{name}: {queue.reason}" for name, queue in epoch.appender.queues.items() if queue.reason]
+        silent = [queue.reason for queue in epoch.appender.queues.values() if queue.reason]  # each names its store
         reason = "; ".join(silent) or "the stores take long to answer"
         return "spooling" if stream.spools else "waiting-for-stores", reason
 

@@ -347,13 +347,13 @@ class Appender:
         if len(item.foreign) >= QUORUM:
             self.fenced = f"the log continues with master key {foreign.key_id}, which this server does not have"
             return
-        queue.reason = f"{item.key}: {foreign}"
+        queue.reason = f"{item.key} on {store}: {foreign}"
         queue.missing += 1
         self._check_blocked(item)
 
     def _note_damaged_read(self, store: str, queue: SendQueue, item: QueuedObject, damage: Damaged) -> None:
         """Read a damaged copy again, because the damage may be in transit. If it stays, give up this store's copy."""
-        queue.reason = f"{item.key}: {damage}"
+        queue.reason = f"{item.key} on {store}: {damage}"
         item.damaged_reads[store] = item.damaged_reads.get(store, 0) + 1
         if item.damaged_reads[store] < MAX_DAMAGED_READS:
             queue.put_back(item, read=True)
