@@ -7,7 +7,7 @@ import pytest
 from tests.features.console.states import ENDED, GOING_ON, NO_ANSWER, NOBODY_SAVES, STORE_DOWN, judged
 from tests.support.statuses import stalled_agent
 from threefold.health.checks.disks import on_own_disk
-from threefold.health.rules.causes import events_of, what_happened
+from threefold.health.rules.causes import events_of, what_happened, with_one_restart
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.protect.reports.stored_findings import with_facts_of_text
@@ -71,3 +71,12 @@ def test_only_what_shares_a_disk_shares_its_event() -> None:
 def test_the_texts_in_stored_records_keep_their_cause(text: str, origin: Origin) -> None:
     (event,) = events_of([with_facts_of_text(Finding("protection", Severity.CRITICAL, text))])
     assert event.origin is origin
+
+
+def test_a_change_that_the_files_agent_may_have_adopted_is_not_called_without_effect_on_all_of_threefold() -> None:
+    outdated = [
+        Finding(f"settings-outdated/{role}", Severity.WARNING, role, "restart", host="vm", names=("store S1",))
+        for role in ("protect", "watch")
+    ]
+    (event,) = events_of(outdated)
+    assert with_one_restart(event).cause.cause == "parts of Threefold on vm have started before a change of store S1"

@@ -100,7 +100,7 @@ def with_one_restart(event: Event) -> Event:
     if any(each.kind != "settings-outdated" or not each.names for each in event.findings):
         return event
     changes = tuple(dict.fromkeys(name for each in event.findings for name in each.names))
-    cause = f"Threefold on {event.cause.host} has started before a change of {', '.join(changes)}"
+    cause = f"parts of Threefold on {event.cause.host} have started before a change of {', '.join(changes)}"
     return Event(replace(event.cause, cause=cause, plain_cause="", names=changes))
 
 

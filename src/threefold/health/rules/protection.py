@@ -114,6 +114,7 @@ class StoreSeen:
     ``state`` is what the leader reported. ``answers`` means that the store has just answered this process. ``wrote_s``
     is the seconds since it accepted a write, and None if that is unknown. For ``skipped_s`` of them, the leader has
     spared it and tried no write. ``remedy`` is the hint that came with ``reason``, if the store's adapter gave one.
+    ``refuses`` means that this process got an error response in place of an answer.
     """
 
     name: str
@@ -123,6 +124,7 @@ class StoreSeen:
     reason: str = ""
     skipped_s: float = 0.0
     remedy: str = ""
+    refuses: bool = False
 
     @property
     def takes_writes(self) -> bool:
@@ -458,7 +460,7 @@ def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], *, may_
 def _of_store(store: StoreSeen) -> Finding:
     """Say what is wrong with a store: it does not answer, takes no writes, or has another state than voting."""
     if not store.answers:
-        problem = plain_problem = "does not answer"
+        problem = plain_problem = "answers with an error" if store.refuses else "does not answer"
     elif not store.takes_writes:
         problem = plain_problem = "takes no writes"
     else:

@@ -13,6 +13,7 @@ from typing import Any, Final, TypeVar
 
 from threefold.health.checks.check_list import checks_of
 from threefold.health.checks.context import Context
+from threefold.health.checks.processes import STORE_KEY
 from threefold.health.facts.fact_cache import Fact, FactCache, KnownFacts, StoredFact
 from threefold.health.facts.fact_table import (
     ARCHIVER,
@@ -35,7 +36,7 @@ from threefold.health.rules.judgement import Core
 from threefold.health.rules.protection import GRAVEST, Assessment, Commits, LeaderSeen, Protection
 from threefold.health.status.conclusion import UNJUDGED, concluded, is_elsewhere
 from threefold.health.status.recovery_outlook import outlook_by_log
-from threefold.health.status.seen import commits_seen, leader_seen, stores_seen
+from threefold.health.status.seen import answers_leader, commits_seen, leader_seen, stores_seen
 from threefold.health.status.sites_seen import active_dsn, read_sites
 from threefold.health.status.standing_seen import (
     or_remembered,
@@ -52,7 +53,7 @@ from threefold.health.status.status_checks import (
     with_own_clock,
     without_idle_requests,
 )
-from threefold.health.status.status_memory import GRACE_S, StatusMemory, prompt_answers
+from threefold.health.status.status_memory import GRACE_S, LATE, StatusMemory, prompt_answers
 from threefold.health.status.system_status import CopySeen, ProtectionStatus, Sites, StandingSeen, SystemStatus
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
@@ -89,6 +90,7 @@ from threefold.storage.stores.store import Unknown, Unmarked
 
 _TOTAL_TIMEOUT_S: Final = 1.8  # includes ``used_s``, the time that the start of a command has taken
 _MIN_TIMEOUT_S: Final = 0.8
+_SECOND_QUERY_S: Final = 3.0  # for a primary that answers the leader; longer would outdate the beacon
 _STARVED_S: Final = 0.25  # of waiting for a processor
 _COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
 _HOST_CHOICE_S: Final = 1.0  # added with several hosts, where finding the primary takes a further login
@@ -248,7 +250,7 @@ class _Queries:
             site.copy.cancel()
             site = self._ask_site(dsn)
 
-        primary = await site.primary
+        primary = await self._primary_answer(site, leader)
         primary_answers = isinstance(primary, PrimaryAnswer)
         standing = asyncio.create_task(self._read_standing(dsn, primary, leader, beacons.answers, has_quorum))
         checked = asyncio.create_task(self._check(dsn, primary, leader)) if searches else None
@@ -392,7 +394,21 @@ class _Queries:
             await site.primary  # its time determines the beacon's age, so it must not precede the wait
             site.primary = asyncio.create_task(self._query_primary(site.dsn))
             found = await self._read_leader()
-        return found, was_woken
+        return await self._with_late_refusals(found), was_woken
+
+    async def _with_late_refusals(self, found: _Beacons) -> _Beacons:
+        """Wait for a late store whose key or settings have changed. A storage server delays its refusal of a key."""
+        if found.leader is None or self._memory.is_permanent:
+            return found
+        named = {name for each in reported(found.leader.checks) for name in (each.id, *each.names)}
+        changed = [name for name in found.voters if named & {f"store {name}", f"{STORE_KEY}/{name}"}]
+        late = {name: self._all_stores[name] for name in changed if found.answers[name] == LATE}
+        if not late:
+            return found
+        began = self._clock.monotonic()
+        answers = await prompt_answers(late, methodcaller("read", LEADER), self._clock, began + _JOURNAL_TIMEOUT_S)
+        self._deadline += self._clock.monotonic() - began
+        return replace(found, answers={**found.answers, **answers})
 
     async def _read_leader(self) -> _Beacons:
         """Read the leader's beacon from each store, and choose the stores for the other reads."""
@@ -523,11 +539,19 @@ class _Queries:
         ]
         return (await read_contents(stores, epoch, _JOURNAL_TIMEOUT_S, silent=silent)).finding()
 
-    async def _query_primary(self, dsn: str) -> PrimaryAnswer | ThreefoldError:
+    async def _primary_answer(self, site: _SiteQueries, leader: LeaderStatus | None) -> PrimaryAnswer | ThreefoldError:
+        """Await the primary's answer. If it answers only the leader, ask again: this machine may be busy."""
+        answer = await site.primary
+        if not isinstance(answer, Unavailable) or not answers_leader(leader, self._clock.now()):
+            return answer
+        self._deadline += _SECOND_QUERY_S
+        return await self._query_primary(site.dsn, _SECOND_QUERY_S)
+
+    async def _query_primary(self, dsn: str, timeout_s: float = 0.0) -> PrimaryAnswer | ThreefoldError:
         try:
             primary, several = self._primary(dsn)
             left_s = max(self._deadline - self._clock.monotonic(), _MIN_TIMEOUT_S)  # slow stores may have used it up
-            within = left_s + (_HOST_CHOICE_S if several else 0.0)
+            within = (timeout_s or left_s) + (_HOST_CHOICE_S if several else 0.0)
             if self._memory.links is not None and not several:  # of several hosts, the primary is chosen each time
                 return await self._memory.links.ask(primary, self._clock, within)
             with closing(PrimaryLink(primary, self._clock, "threefold status")) as link:
@@ -586,7 +610,7 @@ def _has_no_epoch(leader: LeaderSeen | None) -> bool:
 
 def _silent_stores(voters: tuple[str, ...], answers: Mapping[str, object]) -> list[str]:
     silent = {name: answer for name, answer in answers.items() if name in voters and isinstance(answer, Unknown)}
-    return [f"{name}: {answer.reason or 'no answer'}" for name, answer in silent.items()]
+    return [answer.reason or f"{name}: no answer" for name, answer in silent.items()]
 
 
 async def read_systems(

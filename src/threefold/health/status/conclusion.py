@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
+from threefold.health.checks.processes import OUTDATED
 from threefold.health.health_feature import HealthFeatures
 from threefold.health.rules.failed_starts import with_agents_failure
 from threefold.health.rules.files_condition import with_lost_data
@@ -47,7 +48,7 @@ def concluded(
     of_features = [finding for each in features.each for finding in each.faults(settings, status)]
     around = Surroundings(
         setup=setup_of(settings),
-        faults=[*of_features, *faults],
+        faults=[*of_features, *(_without_harmful_restart(each, core) for each in faults)],
         files=status.files,
         losses=status.losses if status.leader else (),
         hosts=status.hosts,
@@ -70,6 +71,15 @@ def concluded(
         files_notes=seen.notes,
         survival=survival_of(settings, (status.leader and status.leader.keeping) or recall(settings).keeping),
     )
+
+
+def _without_harmful_restart(finding: Finding, core: Core) -> Finding:
+    """Advise against a restart for changed settings with which this process cannot use a store."""
+    failing = [each.name for each in core.stores if not each.answers and f"store {each.name}" in finding.names]
+    if finding.kind != OUTDATED or not failing:
+        return finding
+    remedy = f"do not restart before `threefold check` accepts the changed settings of {' and '.join(failing)}"
+    return replace(finding, remedy=remedy)
 
 
 def is_elsewhere(leader: LeaderStatus | None) -> bool:

@@ -84,7 +84,7 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
                 "answers": store.answers,
                 "takes_writes": store.takes_writes,
                 "last_write_seconds": None if store.wrote_s is None else round(store.wrote_s, 1),
-                "reason": store.reason,
+                "reason": store.reason or ("" if store.answers else f"{store.name} did not answer in time"),
             }
             for store in status.stores
         ],

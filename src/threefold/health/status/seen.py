@@ -99,6 +99,13 @@ def commits_seen(
     return Commits(None, primary.message, since_s=answered_s, is_login_refused=is_login_refused)
 
 
+def answers_leader(leader: LeaderStatus | None, now: datetime) -> bool:
+    """Decide whether the leader's beacon shows that the primary has answered it a moment ago."""
+    if leader is None or leader.commits is None or leader.commits.error or leader.commits.answered_s is None:
+        return False
+    return leader.commits.answered_s + (now - _written_at(leader)).total_seconds() <= _MAX_ANSWER_AGE_S
+
+
 def _with_lags(state: PrimaryState, leader: LeaderStatus | None, seen: LeaderSeen | None) -> PrimaryState:
     """Add the lags of the files agents, which one query cannot measure."""
     links = leader.commits.agents if leader and leader.commits and seen and seen.lives else None
@@ -144,6 +151,7 @@ def stores_seen(
                 reason=reason,
                 skipped_s=skipped_s,
                 remedy=remedy,
+                refuses=isinstance(answer, Unknown) and bool(answer.status),
             )
         )
     return tuple(result)

@@ -26,7 +26,7 @@ from threefold.storage.stores.time_limits import line_timeout
 
 GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _SILENT_FOR_S: Final = 5.0
-_LATE: Final = Unknown("")
+LATE: Final = Unknown("")
 
 _MAX_IDLE_S: Final = 4.0  # PostgreSQL waits 5 s for the sessions of a database that it is to copy, rename or drop
 
@@ -106,7 +106,7 @@ async def prompt_answers(
             if pending:
                 async with line_timeout(GRACE_S):
                     await asyncio.wait(pending)
-    answers: dict[str, object] = dict.fromkeys(stores, _LATE)
+    answers: dict[str, object] = dict.fromkeys(stores, LATE)
     for name, task in tasks.items():
         if task.done():
             answers[name] = task.result()
