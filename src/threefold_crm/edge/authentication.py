@@ -41,6 +41,7 @@ import psycopg
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.output.words import first_line
 from threefold.kernel.report import log_event
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.edge_errors import BadProof, Unauthenticated
@@ -428,7 +429,7 @@ class Authenticator:
         now = self._clock.monotonic()
         if self._outage_since is None or now - self._last_failure > _NEW_OUTAGE_AFTER_SECONDS:
             self._outage_since = now
-            log_event("the database does not answer", level="warning", reason=type(error).__name__, detail=str(error))
+            log_event("the database does not answer", level="warning", reason=first_line(error), detail=str(error))
         self._last_failure = now
         return now - self._outage_since
 
@@ -462,6 +463,8 @@ async def _wait_ended(task: asyncio.Task[Any]) -> None:
     if not task.done():
         _cancel(task)
         await asyncio.wait({task})
+    if not task.cancelled():
+        task.exception()  # or asyncio would log it as never retrieved
 
 
 def _answer(waiting: _Pending, row: Row | None, *, new: bool) -> None:

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import select
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
@@ -72,6 +73,16 @@ _KEEPALIVE = {
     "tcp_user_timeout": "5000",
     "connect_timeout": "3",
 }
+
+
+def _as_information(record: logging.LogRecord) -> bool:
+    """Lower the pool's warning of each lost or refused connection. The CRM reports an outage once."""
+    if record.levelno == logging.WARNING:
+        record.levelno, record.levelname = logging.INFO, "INFO"
+    return True
+
+
+logging.getLogger("psycopg.pool").addFilter(_as_information)  # noqa: TID251
 
 _READ_ONLY_OPTIONS = f"-c default_transaction_read_only=on -c statement_timeout={_STATEMENT_TIMEOUT_MS}"
 

@@ -248,3 +248,9 @@ async def test_cancellation_that_coincides_with_new_pools_is_not_lost() -> None:
                 task.cancel()
                 await asyncio.wait([task, replacing])
             assert task.cancelled(), f"lost after {turns} turns of the event loop"
+
+
+async def test_the_pool_logs_a_refused_connection_without_a_warning(tmp_path, caplog) -> None:
+    async with Database(f"host={tmp_path}", SystemClock()):
+        await until(lambda: "error connecting" in caplog.text, "the pool's line")
+    assert {each.levelname for each in caplog.records if each.name == "psycopg.pool"} == {"INFO"}

@@ -84,10 +84,15 @@ def test_pauses_grow_up_to_15_seconds() -> None:
 
 async def test_an_exit_and_the_restart_are_reported_once() -> None:
     (end, start), pauses = await _run(None)
-    assert end.startswith("S3 (process 1) was killed by SIGKILL; the end of its log: serving. ")
+    assert end.startswith("S3 (process 1) was killed by SIGKILL. The other servers continue")
     assert end.endswith("the next start of S3 follows in 1 s")
     assert start == "S3 runs again, as process 100"
     assert pauses == [1]
+
+
+async def test_a_server_that_ends_by_itself_is_reported_with_its_log() -> None:
+    reports, _ = await _run(1, None)
+    assert "ended with exit code 1; the end of its log: serving. " in reports[2]
 
 
 async def test_the_reports_stop_for_a_server_that_keeps_ending(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -52,6 +52,8 @@ def describe_exit(child: Child, code: int) -> str:
     if code < 0:
         with suppress(ValueError):
             how = f"was killed by {signal.Signals(-code).name}"
+    if code == -signal.SIGKILL:  # the cause is outside the process, so its log does not have it
+        return f"{child.name} (process {child.pid}) {how}"
     error, hint = child.last_error
     log = f"the end of its log: {error}" if child.last_line else "its log is empty"
     return f"{child.name} (process {child.pid}) {how}; {log}" + (f" (hint: {hint})" if hint else "")
