@@ -168,6 +168,6 @@ async def test_a_prune_of_a_full_server_that_keeps_promises_no_room_and_gives_up
             assert (await env.done("prune", "--dry-run"))["kept"].keys() == with_room["kept"].keys()
 
             async with env.parts() as parts:
-                context = Context(parts, lambda: pytest.fail("no primary is needed"), records=None)
+                context = Context(parts=parts, primary=lambda: pytest.fail("no primary is needed"), read_fact=None)
                 findings = {each.id: each for each in await check_store_room(context)}
             assert re.match(r"it keeps at least [\d.]+ MB of deleted objects", findings["store-room/S3"].remedy)
