@@ -94,7 +94,9 @@ async def test_an_sftp_store_without_inodes_or_with_a_read_only_disk(keeps: bool
             free_inodes(disk)
 
             server.kill()  # a disk with a file that is open for writing cannot be remounted
-            subprocess.run(["mount", "-o", "remount,ro", disk], check=True)
+            async for _ in Polls("the end of the server's processes"):
+                if subprocess.run(["mount", "-o", "remount,ro", disk], check=False).returncode == 0:
+                    break
             server.start()
             await here.primary.sql("CREATE TABLE work ()")
             assert "has a read-only disk" in (await reason(here, "store/S3", READ_ONLY_HINT))["cause"]

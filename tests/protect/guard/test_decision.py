@@ -13,6 +13,7 @@ from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.guarded import declared, guard_is_ready, guarded
 from tests.support.waiting import Polls, until
 from threefold.protect.guard.guard_process import guard_pid
+from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.slow
@@ -125,6 +126,8 @@ async def test_a_guard_that_cannot_log_in_says_so_and_takes_the_new_password() -
         here.config.write_text(here.config.read_text().replace("env:PRIMARY_PASSWORD", "file:password"))
         await until(lambda: system.guard.output.count('"guarding"') == 2, "new settings")
         await here.primary.sql("ALTER ROLE threefold PASSWORD 'rotated'")
+        end_reserves = "SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = %s"
+        await here.primary.sql(end_reserves, (RESERVE_SESSION,))  # with one, the guard would need no new login
         system.protect.kill()
         commit = await here.primary.begin_unconfirmed("INSERT INTO uploads VALUES ('waits')")
         assert "cannot take a standby's place" in (await system.alert("fault_began", "guard-not-acting"))["summary"]

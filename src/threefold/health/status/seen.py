@@ -139,7 +139,9 @@ def stores_seen(
         silent = isinstance(answer, Unknown) and not _is_only_late(answer, leader, write_ages)
         reason = line.reason if line else ""
         remedy = leader.remedies.get(name, "") if leader else ""
-        if isinstance(answer, Unknown):
+        # An answer that is only late says less than a cause that the leader has just reported.
+        leader_knows_cause = bool(remedy) and age is not None and age <= STALE_S
+        if isinstance(answer, Unknown) and (answer.reason or not leader_knows_cause):
             reason = answer.reason
             remedy = answer.hint
         result.append(
