@@ -174,3 +174,9 @@ async def test_a_watched_leader_spares_a_store_until_its_reader_asks_or_another_
         newest = await _beacon(parts, lambda each: each.spared and each.skipped_s)
         env.stores["S2"].kill()
         await _beacon(parts, lambda each: each.beat > newest.beat + 3, "S1")
+
+
+@pytest.mark.parametrize(("age_s", "remedy"), [(1, "mount it writable"), (3600, "")])
+def test_a_late_answer_keeps_the_remedy_that_the_leader_has_just_reported(age_s: int, remedy: str) -> None:
+    leader = replace(_SPARING, remedies={"S1": "mount it writable"})
+    assert stores_seen(_NAMES, {**_ALL, "S1": Unknown("")}, {}, leader, age_s)[0].remedy == remedy
