@@ -54,7 +54,7 @@ class News:
             return None
         if self._has_worked:
             # Each server reports an outage in its own way. A state event names the cause instead.
-            is_said_otherwise = "origin" in fields
+            is_said_otherwise = "origin" in fields or (event, record["level"]) == (state_events.RETRY, "warning")
         else:
             is_said_otherwise = fields.get("origin") in _OF_THE_START or event == state_events.NOT_PRODUCTION
         return None if is_said_otherwise else self._once(event, fields, now)

@@ -13,6 +13,6 @@ STORE_FAILED: Final = "a store is unavailable"
 STORE_RETURNED: Final = "a store is available again"
 ALL: Final = frozenset({WORKS, NOT_YET, *OUTAGES, ERASED, STORE_FAILED, STORE_RETURNED})
 
-NOT_PRODUCTION: Final = (
-    "this primary is not protected"  # the DRaaS server logs this one, of a copy or a replaced primary
-)
+# The DRaaS server itself logs these.
+NOT_PRODUCTION: Final = "this primary is not protected"  # it is a copy, or was replaced
+RETRY: Final = "trying again"  # as a warning, it needs no person

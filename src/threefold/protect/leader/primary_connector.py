@@ -8,6 +8,7 @@ from typing import Any, Final, TypeVar
 
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.output import state_events
 from threefold.kernel.output.finding import Origin
 from threefold.postgres.host_choice import FormerPrimary, Superseded
 from threefold.postgres.hosts import asks_for_standby, has_several, next_primary_dsn, primary_dsn, unless_superseded
@@ -161,11 +162,7 @@ class PrimaryConnector:
         held = isinstance(error, HeldBack)
         if error.message != self._reported:  # log a repeated error only once
             self._reported = error.message
-            if held:
-                self._deps.report("trying again", level="error", **error.for_log())
-            else:
-                facts = {"origin": Origin.DATABASE.value} | error.for_log()
-                self._deps.report("trying again", level="warning", **facts)
+            self._deps.report(state_events.RETRY, level="error" if held else "warning", **error.for_log())
         await self._deps.clock.sleep(_HELD_BACK_RETRY_S if held else RECONNECT_S)
 
     def forget_error(self) -> None:
