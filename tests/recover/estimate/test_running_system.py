@@ -81,7 +81,7 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
         sizes = before["sizes"]
         assert (sizes["snapshot_bytes"], sizes["log_bytes"] // SEGMENT) == (snapshot["bytes"], 16)
         assert before["seconds"]["total"] == pytest.approx(
-            3 + snapshot["bytes"] / 150e6 + sizes["log_bytes"] / 80e6, abs=0.01
+            3 + snapshot["bytes"] / 150e6 + sizes["log_bytes"] / 80e6 + 15, abs=0.01
         )
         assert "  Default rates, not measured: snapshot 150 MB/s, log 80.0 MB/s, 3 s fixed.\n" in await printed(
             here, "status", "--verbose"
@@ -93,7 +93,7 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
         drill = json.loads(file.read_text())["drill"]
         timing, phases = drill["timing"], {each["name"]: each["seconds"] for each in drill["phases"]}
         assert timing["rates"] == before["rates"]
-        assert timing["estimated"]["total"] == pytest.approx(before["seconds"]["total"], abs=0.1)
+        assert timing["estimated"]["total"] == pytest.approx(before["seconds"]["total"] - 15, abs=0.1)
         assert timing["measured"]["total"] == pytest.approx(sum(phases.values()) - phases["application"], abs=0.01)
         rate = timing["next_rates"]["log_bytes"]
         assert rate["per_second"] == pytest.approx(sizes["log_bytes"] / timing["measured"]["log"], rel=0.01)

@@ -79,7 +79,7 @@ def init_after_attack(given: InitOptions, old: Settings) -> None:
     except BadInput as error:  # the passphrase must still be shown
         warnings.append(f"{old.folder} has not got the new access keys: {error.message}.")
     kept = with_answers((), trial.keeping)
-    remember(settings, keeping=kept)
+    remember(settings, keeping=kept, download_rate=trial.download_rate)
     survival = survival_of(settings, kept)
     warnings += attack_warnings(settings, survival, trial)
     superuser = superuser_of(folder)

@@ -85,7 +85,7 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     if server and server.superuser != SUPERUSER:
         store_secret(folder / local_files.SETTINGS, local_files.SUPERUSER, server.superuser)
     kept = with_answers((), trial.keeping)
-    remember(settings, keeping=kept)
+    remember(settings, keeping=kept, download_rate=trial.download_rate)
     sheet = write_sheet(settings, server or ServerFacts(), SystemClock().now())
 
     made = [str(folder), *(f"the contents of {each}" for each in store_folders)]

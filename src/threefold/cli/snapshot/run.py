@@ -30,6 +30,7 @@ from threefold.protect.leader.production_choice import naming_successor, require
 from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.production.primary_judgement import read_postmaster
 from threefold.protect.reports.leader_beacon import LeaderStatus, find_leader
+from threefold.protect.reports.store_memory import recall
 from threefold.protect.snapshot.needed_log import snapshot_log
 from threefold.protect.snapshot.parent import Incremental
 from threefold.protect.snapshot.server_configuration import record_server
@@ -190,6 +191,7 @@ class _Job:
             dsn=dsn,
             allow_damaged_pages=self.given.allow_damaged_pages,
             pace=self.pace,
+            download_rate=recall(parts.settings).download_rate,
             max_memory=parts.settings.snapshot.max_memory,
         )
 

@@ -105,7 +105,7 @@ def _table(piece: StatusTable) -> Table:
 def _outlook_lines(outlook: RecoveryOutlook | None) -> list[str]:
     if outlook is None:
         return []
-    lines = [f"A recovery from the stores would take {about(outlook.seconds.total)}:"]
+    lines = [f"A recovery from the stores would take {about(outlook.seconds.total)} until people work:"]
     lines += [f"  {escape(each)}" for each in basis(outlook)]
     if outlook.log_too_long:
         lines += markup([StatusLine(Tone.WARNING, lead=long_log(outlook), hint=LONG_LOG_HINT)])

@@ -20,7 +20,7 @@ from threefold.cli.status.details import COLOURS, gap_lines, hint_lines
 from threefold.health.rules.causes import Event, events_of, what_happened, with_one_restart
 from threefold.health.rules.protection import Assessment, says_more
 from threefold.health.status import status_words
-from threefold.health.status.recovery_outlook import long_log, unsized_sets
+from threefold.health.status.recovery_outlook import brief_sentences, long_log
 from threefold.health.status.status_lines import LineScope, StatusLine, Tone
 from threefold.health.status.status_words import loss_sentence, recovery_would_fail
 from threefold.health.status.system_status import ProtectionStatus, SystemStatus
@@ -34,7 +34,6 @@ from threefold.protect.primary.commit_wait import WAIT
 from threefold.protect.reports.check_results import ERASED
 from threefold.protect.reports.survival import Survival
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
-from threefold.recover.estimate.estimate import about
 
 # Findings that belong to an outage, and still have a reason or a remedy of their own.
 ALWAYS_SHOWN: Final = frozenset({"store-room", "store-key", "guard-not-acting", "snapshot-pending"})
@@ -196,12 +195,10 @@ def _is_said(note: str, status: ProtectionStatus) -> bool:
 
 
 def _time_lines(outlook: RecoveryOutlook | None) -> list[str]:
-    """Say how long a recovery would take, and whether a drill has measured its speed."""
+    """Say how long a recovery would take, and what the estimate does not know."""
     if outlook is None:
         return []
-    is_measured = outlook.rates.fixed.drill_at or outlook.rates.snapshot_bytes.drill_at
-    basis = "judging by a drill" if is_measured else "at speeds that no drill has measured here"
-    lines = [f"It would take {about(outlook.seconds.total)}, {basis}.", *map(escape, unsized_sets(outlook))]
+    lines = list(map(escape, brief_sentences(outlook)))
     if outlook.log_too_long:
         lines += details.markup([StatusLine(Tone.WARNING, lead=long_log(outlook), hint="threefold snapshot")])
     return lines

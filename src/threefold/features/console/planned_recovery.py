@@ -17,14 +17,13 @@ from zoneinfo import ZoneInfo
 
 from threefold.features.cost.measurements import last_recovery
 from threefold.features.drill.reports.stored_reports import StoredReports
+from threefold.features.drill.stored_estimate import reported_files
 from threefold.features.undo.names import parse_moment
-from threefold.health.rules.judged_sets import wanted_sets
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import check_not_repeated, clean, iso
 from threefold.protect.components import Components
 from threefold.protect.production.open_fork import OpenFork
-from threefold.protect.reports.files_beacon import find_agent
 from threefold.recover.before.first_questions import points_of_all_parts
 from threefold.recover.before.recovery_points import (
     NOT_KEPT,
@@ -34,7 +33,7 @@ from threefold.recover.before.recovery_points import (
     period_at,
     periods_of,
 )
-from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
+from threefold.recover.estimate.current_estimate import sizes_of, with_line
 from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates, Sizes, about, estimate, rates_sentences
 from threefold.recover.folder.destination import Destination, existing_parent
 from threefold.recover.plan.log_histories import HistoryChoice, part_for, within_fork
@@ -195,7 +194,7 @@ async def plan_recovery(parts: Components, target: Target, history: HistoryField
     Raises NotRecoverable, and the errors of the command's first step.
     """
     all_parts, files, (rates, last) = await asyncio.gather(
-        points_of_all_parts(parts), _stored_files(parts), _measured(parts)
+        points_of_all_parts(parts), reported_files(parts), _measured(parts)
     )
     catalogue, snapshot = all_parts[-1].catalogue, None
     if isinstance(target, Pinned):
@@ -214,7 +213,7 @@ async def plan_recovery(parts: Components, target: Target, history: HistoryField
     await asyncio.to_thread(programs_for, plan.snapshot, newest_major, parts.binaries)
     is_latest, damage = isinstance(target, Latest), "the snapshot has damaged pages" * bool(plan.snapshot.damaged_pages)
     warnings = list(filter(None, [points.doubt * is_latest, *points.extent.notes, damage]))
-    takes = _takes(Sizes(plan.snapshot.size, plan.wal_bytes, files.count, files.size_bytes), rates, last)
+    takes = _takes(sizes_of(plan.snapshot, plan.wal_bytes, files), with_line(rates, plan.snapshot), last)
     files_bytes = None if files.unknown else files.size_bytes
     return RecoveryPreview(plan, files_bytes, takes, warnings, is_latest and bool(points.doubt or points.declared))
 
@@ -249,7 +248,7 @@ def _whole(nearest: datetime | None, wanted: datetime) -> datetime | None:
 
 
 def _takes(sizes: Sizes, rates: Rates, last: Recovered | None) -> str:
-    """Give the estimate of the overview, for this moment's sizes, and the time of the last real recovery."""
+    """Estimate the time of a copy, which needs no protection, and add the time of the last real recovery."""
     sentences = [f"{about(estimate(sizes, rates).total).capitalize()}.", *rates_sentences(rates, sizes)]
     if last:
         at = iso(datetime.fromisoformat(last.at))
@@ -265,12 +264,6 @@ async def _measured(parts: Components) -> tuple[Rates, Recovered | None]:
             rates = (await StoredReports(parts.stores, parts.keyring, parts.clock).history()).rates
             last = last_recovery([await read_record(parts.stores, "recover", parts.keyring)])
     return rates, last
-
-
-async def _stored_files(parts: Components) -> ReportedFiles:
-    sets = wanted_sets(parts.settings)
-    standbys = {each.standby for each in sets}
-    return stored_files(sets, {name: await find_agent(parts.stores, parts.keyring, name) for name in standbys})
 
 
 def _database_bytes(plan: ReplayPlan) -> int:

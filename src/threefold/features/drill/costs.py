@@ -77,7 +77,7 @@ def estimate(work: DrillWorkload, timing: Timing, tariff: Tariff, free_bytes: in
     of_files = [f"The files have {size(files.size_bytes)}, without the holes of sparse files."] if files.paths else []
     recovery_s, rates = timing.estimated.total, " ".join(rates_sentences(timing.rates, timing.sizes))
     speed = work.read_bytes_s * _READS_AT_ONCE
-    if speed and download / speed > recovery_s and not timing.rates.snapshot_bytes.drill_at:
+    if speed and download / speed > recovery_s and not (timing.rates.snapshot_bytes.drill_at or timing.rates.download):
         recovery_s, rates = download / speed, f"The stores' measured {size(speed)}/s limit it."
     seconds = recovery_s + _START_S + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
     reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
@@ -124,7 +124,8 @@ def _use(name: str, provider: Provider, traffic: list[Traffic]) -> StoreUse:
 def with_measurement(timing: Timing, result: DrillResult, snapshot_bytes: int, log_bytes: int) -> Timing:
     """Add the times and the rates of a drill that has recovered the database and the files."""
     sets = result.files.sets
-    sizes = Sizes(snapshot_bytes, log_bytes, sum(each.files for each in sets), sum(each.size_bytes for each in sets))
+    files, file_bytes = sum(each.files for each in sets), sum(each.size_bytes for each in sets)
+    sizes = Sizes(snapshot_bytes, log_bytes, files, file_bytes, timing.sizes.stored_snapshot_bytes)
     seconds = {each.name: each.seconds for each in result.phases if each.name not in _OUTSIDE_THE_ESTIMATE}
     log_s = seconds.get("wal", 0.0) + seconds.get("replay", 0.0)
     measured = measured_times(sum(seconds.values()), seconds.get("restore", 0.0), log_s, seconds.get("files", 0.0))

@@ -22,7 +22,7 @@ from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.drill.workspace import WORK_DIR_HINT
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import size
@@ -34,6 +34,7 @@ from threefold.protect.primary.commit_wait import Effect, effect_of
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.wake_up import current_leader
 from threefold.recover.estimate import estimate as recovery_time
+from threefold.recover.estimate.current_estimate import ReportedFiles, sizes_of, with_line
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import ReplayPlan, choose
@@ -213,8 +214,8 @@ async def prepare(
     manifest = await vault.restorable(plan.snapshot.id)
     history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
     record = await record_at(vault, manifest, NoProgress(), history=history, target=Latest(), end=plan.end)
-    sizes = recovery_time.Sizes(plan.snapshot.size, plan.wal_bytes, files.files, files.file_bytes)
-    rates = await _earlier_rates(StoredReports(stores, keyring, clock))
+    sizes = sizes_of(plan.snapshot, plan.wal_bytes, ReportedFiles(files.files, files.file_bytes))
+    rates = with_line(await StoredReports(stores, keyring, clock).rates(), plan.snapshot)
     timing = Timing(sizes, rates, recovery_time.estimate(sizes, rates))
     records = await asyncio.gather(*(read_record(stores, verb, keyring) for verb in ("recover", "snapshot")))
     work = DrillWorkload(
@@ -228,10 +229,3 @@ async def prepare(
     free = shutil.disk_usage(existing_parent(folder)).free
     needs = estimate(work, timing, tariff, free)
     return DrillPreparation(LogAtStart(log, doubt), binaries, needs, timing, record or ServerRecord())
-
-
-async def _earlier_rates(reports: StoredReports) -> recovery_time.Rates:
-    try:
-        return (await reports.history()).rates
-    except Unavailable:  # a drill does not fail for its estimate
-        return recovery_time.DEFAULT_RATES

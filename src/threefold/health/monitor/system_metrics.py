@@ -68,7 +68,10 @@ SLOT = Metric("threefold_slot_retained_bytes", "WAL that the primary keeps for t
 OLDEST = Metric(
     "threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot, which can be a single moment."
 )
-RECOVERY = Metric("threefold_recovery_estimate_seconds", "Leader only: estimated time of a recovery from the stores.")
+RECOVERY = Metric(
+    "threefold_recovery_estimate_seconds",
+    "Leader only: estimated time of a recovery from the stores, until people work.",
+)
 AGES = {
     task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {what}; +Inf: none.")
     for task, what in _TASKS.items()

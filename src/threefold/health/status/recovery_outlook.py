@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.health.status.system_status import ProtectionStatus
-from threefold.kernel.output.words import exact_duration
+from threefold.kernel.output.words import duration, exact_duration
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.estimate.current_estimate import RecoveryOutlook, outlook_of, snapshots_of
-from threefold.recover.estimate.estimate import about, rates_sentences, sizes_text
+from threefold.recover.estimate.estimate import LEFT_OUT, about, rates_sentences, sizes_text, time_sentences
 from threefold.storage.vault.manifest import Summary
 
 LONG_LOG_HINT: Final = "run `threefold snapshot`; the leader's log says when it tries one"
@@ -34,8 +34,21 @@ def outlook_by_leader(
 
 
 def basis(outlook: RecoveryOutlook) -> list[str]:
-    """State the sizes and the rates on which the estimate rests."""
-    return [f"{sizes_text(outlook.sizes)}.", *unsized_sets(outlook), *rates_sentences(outlook.rates, outlook.sizes)]
+    """State the sizes and the rates on which the estimate rests, and what it leaves out."""
+    rates = outlook.rates
+    return [
+        f"{sizes_text(outlook.sizes)}.",
+        *unsized_sets(outlook),
+        *rates_sentences(rates, outlook.sizes),
+        f"The start of the protection: {duration(outlook.seconds.protection)}.",
+        *([] if rates.has_drill or rates.download else ["Without the download: no drill has measured the line."]),
+        LEFT_OUT,
+    ]
+
+
+def brief_sentences(outlook: RecoveryOutlook) -> list[str]:
+    """Say how long it would take until people work, and what the estimate does not know."""
+    return [*time_sentences(outlook.seconds.total, outlook.rates), *unsized_sets(outlook)]
 
 
 def unsized_sets(outlook: RecoveryOutlook) -> list[str]:

@@ -1,5 +1,7 @@
 """Remembers on this machine what erased or silent stores cannot tell: that they had a log, and what they keep.
 
+It also has the speed at which `threefold init` has read from them. Each snapshot copies that figure to the stores.
+
 The file is optional: without it, empty stores count as new. A service or a container may be unable to write beside the
 settings. So each process writes to the first place that it can, and reads all places.
 """
@@ -28,15 +30,19 @@ _READABLE_BY_ALL: Final = 0o644
 
 @dataclass(frozen=True, slots=True)
 class StoreMemory:
-    """``epoch`` is one that a leader has begun in these stores, or 0. ``keeping`` has their last answers."""
+    """``epoch`` is one that a leader has begun in these stores, or 0. ``keeping`` has their last answers.
+
+    ``download_rate`` is in bytes a second, from all stores away from the site together. It is 0 if it is unknown.
+    """
 
     epoch: Mandatory[int] = 0
     keeping: Mandatory[tuple[Kept, ...]] = ()
+    download_rate: int = 0
 
 
 def recall(settings: Settings) -> StoreMemory:
     """Read the memory. A file does not count if it cannot be read, or if all stores have other addresses now."""
-    epoch = 0
+    epoch = download_rate = 0
     keeping_by_time: dict[int, tuple[Kept, ...]] = {0: ()}
     for file in _files(settings):
         with suppress(OSError, ValueError, LookupError, TypeError):
@@ -44,14 +50,15 @@ def recall(settings: Settings) -> StoreMemory:
             if not set(record["stores"]).isdisjoint(store_addresses(settings)):
                 memory = from_json(StoreMemory, record)
                 epoch = max(epoch, memory.epoch)
+                download_rate = download_rate or memory.download_rate
                 keeping_by_time[file.stat().st_mtime_ns] = memory.keeping
-    return StoreMemory(epoch, keeping_by_time[max(keeping_by_time)])
+    return StoreMemory(epoch, keeping_by_time[max(keeping_by_time)], download_rate)
 
 
-def remember(settings: Settings, *, epoch: int = 0, keeping: Sequence[Kept] = ()) -> None:
+def remember(settings: Settings, *, epoch: int = 0, keeping: Sequence[Kept] = (), download_rate: int = 0) -> None:
     """Add the given facts to the memory. A process that can write to no place leaves it as it is."""
     before = recall(settings)
-    memory = StoreMemory(epoch or before.epoch, tuple(keeping) or before.keeping)
+    memory = StoreMemory(epoch or before.epoch, tuple(keeping) or before.keeping, download_rate or before.download_rate)
     text = json.dumps({"stores": store_addresses(settings), **to_json(memory)}, indent=1)
     for file in _files(settings):
         with suppress(OSError):

@@ -98,6 +98,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     allow_damaged_pages: bool = False,
     pace: SnapshotPace | None = None,
     max_memory: int | None = None,
+    download_rate: int = 0,
 ) -> SnapshotInfo:
     """Take a base backup from the server at ``link``, store it in the vault, and return what was stored.
 
@@ -107,6 +108,7 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     - Without ``incremental``, the whole database is read.
     - ``dsn`` names the server that is read, which is asked for its tablespaces and the names of damaged tables.
     - ``max_memory`` limits the memory of the process, in bytes. A database that needs more is refused.
+    - ``download_rate`` is recorded in the summary, where the estimate of a recovery finds it on any machine.
 
     Raises Unavailable if fewer than two stores accept the snapshot, or if something that it needs is being deleted or
     cannot be checked. Raises Damaged if the received data differs from what the server sent. Raises Refused if the
@@ -169,7 +171,8 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
 
     # Step 3: the WAL up to the stop LSN is settled.
     part = await settled(ended.lsn)
-    summary = replace(manifest.summary, part=part or 0)
+    stored = sum(place.stored for place in manifest.places)
+    summary = replace(manifest.summary, part=part or 0, stored=stored, download_rate=download_rate)
     if isinstance(backup.parent, Parent):
         backup.parent.check_continued_by(summary)
     if record is not None:

@@ -15,7 +15,7 @@ During a pause, the log grows beyond the limit. Only the time of a recovery depe
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Final
@@ -23,7 +23,7 @@ from typing import Final
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.files_beacon import BeaconSeen, SetStatus, WantedSet
 from threefold.protect.reports.leader_beacon import LeaderStatus
-from threefold.recover.estimate.estimate import DEFAULT_LOG_BYTES_S, Rates, Sizes, Times, estimate
+from threefold.recover.estimate.estimate import DEFAULT_LOG_BYTES_S, Rates, Sizes, Times, estimate, until_work
 from threefold.recover.plan.replay_plan import segment_begin
 from threefold.storage.vault.manifest import Summary
 
@@ -95,8 +95,9 @@ NO_FILES: Final = ReportedFiles()
 
 @dataclass(frozen=True, slots=True)
 class RecoveryOutlook:
-    """A recovery of the newest state that would begin now. The time leaves out the ``unknown_sets`` of files.
+    """A recovery of the newest state that would begin now, until people work.
 
+    The time leaves out the ``unknown_sets`` of files.
     ``max_replay_seconds``: [snapshot] max_replay; None if it is off. ``log_too_long``: the log exceeds that limit.
     """
 
@@ -115,10 +116,21 @@ def outlook_of(
     if not usable:
         return None
     snapshot = next((each for each in reversed(usable) if not each.damaged_pages), usable[-1])  # as `recover` does
-    sizes = Sizes(snapshot.size, max(log_end - segment_begin(snapshot), 0), files.count, files.size_bytes)
+    sizes = sizes_of(snapshot, max(log_end - segment_begin(snapshot), 0), files)
+    rates = with_line(rates, snapshot)
     newest_log = log_end - segment_begin(usable[-1])  # the leader counts from there: no snapshot repairs damaged pages
     too_long = max_replay_s is not None and newest_log > allowed_log_bytes(max_replay_s, rates, snapshot)
-    return RecoveryOutlook(estimate(sizes, rates), sizes, rates, files.unknown, max_replay_s, too_long)
+    return RecoveryOutlook(until_work(estimate(sizes, rates)), sizes, rates, files.unknown, max_replay_s, too_long)
+
+
+def sizes_of(snapshot: Summary, log_bytes: int, files: ReportedFiles) -> Sizes:
+    """Return the sizes of a recovery from ``snapshot``."""
+    return Sizes(snapshot.size, log_bytes, files.count, files.size_bytes, snapshot.stored)
+
+
+def with_line(rates: Rates, snapshot: Summary) -> Rates:
+    """Add the speed of the line that ``snapshot`` has recorded to the rates of the drills."""
+    return replace(rates, download=snapshot.download_rate)
 
 
 def snapshots_of(leader: LeaderStatus, summaries: Iterable[Summary]) -> list[Summary]:

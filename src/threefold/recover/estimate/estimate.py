@@ -2,7 +2,9 @@
 
 time = fixed time + snapshot / its rate + log / its rate + number of files / their rate + their size / its rate
 
-The time ends when the database accepts writes and the files are restored. No safety decision uses it.
+A part whose rate no drill has measured takes at least as long as its download. The time of `estimate` ends when the
+database accepts writes and the files are restored, as a drill does. `until_work` adds the start of the protection. No
+safety decision uses either.
 
 `status`, the console and a drill share the words for an estimate, which are at the end of this file.
 """
@@ -14,6 +16,7 @@ from typing import Any, Final
 
 from threefold.kernel.output.words import duration, plural, size
 from threefold.kernel.parsing.json_records import Mandatory, from_json
+from threefold.protect.reports.line_report import bits
 
 # The defaults describe a small machine near its stores.
 FIXED_S: Final = 3.0  # for finding the recovery point, and for the start and the promotion of PostgreSQL
@@ -21,17 +24,20 @@ DEFAULT_SNAPSHOT_BYTES_S: Final = 150e6  # uncompressed
 DEFAULT_LOG_BYTES_S: Final = 80e6
 DEFAULT_FILES_S: Final = 1500.0
 DEFAULT_FILE_BYTES_S: Final = 80e6
+PROTECTION_S: Final = 15.0  # for `up`, which continues from the stored snapshot
 MIN_WORK_S: Final = 3.0  # data that takes less at the default rate is too small to give a rate
+LEFT_OUT: Final = "Add the time to install a new machine and to start the application."
 
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """What a recovery restores. All sizes are uncompressed."""
+    """What a recovery restores. All sizes are uncompressed, except the last one, which is 0 if it is unknown."""
 
     snapshot_bytes: int
     log_bytes: int
     files: int = 0
     file_bytes: int = 0
+    stored_snapshot_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,13 +60,22 @@ class FixedTime:
 
 @dataclass(frozen=True, slots=True)
 class Rates:
-    """The rate for each field of `Sizes`, and the fixed time."""
+    """The rate for each field of `Sizes`, and the fixed time.
+
+    ``download`` is the speed of the line from the stores in bytes a second, as `init` has measured it; 0 if it has not.
+    """
 
     snapshot_bytes: Mandatory[Rate] = Rate(DEFAULT_SNAPSHOT_BYTES_S)
     log_bytes: Mandatory[Rate] = Rate(DEFAULT_LOG_BYTES_S)
     files: Mandatory[Rate] = Rate(DEFAULT_FILES_S)
     file_bytes: Mandatory[Rate] = Rate(DEFAULT_FILE_BYTES_S)
     fixed: Mandatory[FixedTime] = FixedTime(FIXED_S)
+    download: int = 0
+
+    @property
+    def has_drill(self) -> bool:
+        """Return whether a drill has measured a time that includes the download of the snapshot."""
+        return bool(self.fixed.drill_at or self.snapshot_bytes.drill_at)
 
 
 DEFAULT_RATES: Final = Rates()
@@ -75,16 +90,31 @@ class Times:
     snapshot: float
     log: float
     files: float
+    protection: float = 0.0
 
 
 def estimate(sizes: Sizes, rates: Rates) -> Times:
-    """Estimate the time of a recovery."""
+    """Estimate the time until the database and the files are back.
+
+    The log is assumed to compress as the snapshot does. Files are assumed not to compress: most attachments do not.
+    """
+
+    def seconds(amount: int, rate: Rate, stored_bytes: float) -> float:
+        download_s = stored_bytes / rates.download if rates.download and not rate.drill_at else 0.0
+        return max(amount / rate.per_second, download_s)
+
+    stored_share = sizes.stored_snapshot_bytes / max(sizes.snapshot_bytes, 1)
     return _times(
         rates.fixed.seconds,
-        sizes.snapshot_bytes / rates.snapshot_bytes.per_second,
-        sizes.log_bytes / rates.log_bytes.per_second,
-        sizes.files / rates.files.per_second + sizes.file_bytes / rates.file_bytes.per_second,
+        seconds(sizes.snapshot_bytes, rates.snapshot_bytes, sizes.stored_snapshot_bytes),
+        seconds(sizes.log_bytes, rates.log_bytes, sizes.log_bytes * stored_share),
+        sizes.files / rates.files.per_second + seconds(sizes.file_bytes, rates.file_bytes, sizes.file_bytes),
     )
+
+
+def until_work(recovery: Times) -> Times:
+    """Add the start of the protection to the time of a recovery: people work only after that."""
+    return replace(recovery, total=round(recovery.total + PROTECTION_S, 3), protection=PROTECTION_S)
 
 
 def measured_times(total_s: float, snapshot_s: float, log_s: float, files_s: float) -> Times:
@@ -116,6 +146,7 @@ def rates_after(earlier: Rates, sizes: Sizes, measured: Times, drill_at: str, ma
         scaled(DEFAULT_LOG_BYTES_S, by_default.log, measured.log, earlier.log_bytes),
         scaled(DEFAULT_FILES_S, by_default.files, measured.files, earlier.files),
         scaled(DEFAULT_FILE_BYTES_S, by_default.files, measured.files, earlier.file_bytes),
+        download=earlier.download,
     )
     fixed_s = round(FIXED_S + measured.total - estimate(sizes, rates).total, 3)
     return replace(rates, fixed=FixedTime(fixed_s, drill_at, machine)) if fixed_s > FIXED_S else rates
@@ -161,4 +192,15 @@ def rates_sentences(rates: Rates, sizes: Sizes) -> list[str]:
     for rate, text in sorted(parts, key=lambda each: each[0].drill_at, reverse=True):
         of_drill = f"Rates of the drill of {rate.drill_at[:10]}, on its machine {rate.machine}".rstrip()
         by_origin.setdefault(of_drill if rate.drill_at else "Default rates, not measured", []).append(text)
-    return [f"{origin}: {', '.join(texts)}." for origin, texts in by_origin.items()]
+    line = [f"The line from the stores, as `init` measured it: {bits(rates.download)}."] if rates.download else []
+    return [*line, *(f"{origin}: {', '.join(texts)}." for origin, texts in by_origin.items())]
+
+
+def time_sentences(seconds: float, rates: Rates) -> list[str]:
+    """Say how long it takes until people work, what that rests on, and what it leaves out."""
+    takes = f"It would take {about(seconds)} until people work"
+    if rates.has_drill:
+        return [f"{takes}, judging by a drill.", LEFT_OUT]
+    if rates.download:
+        return [f"{takes}, on a line of {bits(rates.download)}.", LEFT_OUT]
+    return [f"{takes}, plus the download: no drill has measured the line.", LEFT_OUT]

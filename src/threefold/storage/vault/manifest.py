@@ -44,6 +44,7 @@ from threefold.storage.vault.patches import Patch
 from threefold.storage.vault.server_record import ServerRecord
 
 _MAX_NAMED: Final = 3
+_OPTIONAL: Final = frozenset({"part", "damaged_pages", "stored", "download_rate"})  # a summary omits them if empty
 
 PREFIX: Final = "snapshots"
 _MAGICS: Final = {1: b"3FSN\x01\0\0\0", 2: b"3FSN\x02\0\0\0"}
@@ -116,6 +117,8 @@ class Summary:
     tablespaces: tuple[Tablespace, ...] = ()
     part: int = 0  # the part of the log with its WAL (storage/quorum/log_parts.py)
     damaged_pages: tuple[DamagedFile, ...] = ()  # the server had them, and they were copied as they are
+    stored: int = 0  # the size of its chunks in a store, which a restore downloads; 0 if it was not recorded
+    download_rate: int = 0  # bytes a second from the stores to the machine that took it; 0 if it was not measured
     is_single: NotStored[bool] = False  # prune has left a gap in the log after it
 
     @property
@@ -309,7 +312,7 @@ def _summary_record(summary: Summary) -> dict[str, Any]:
     """Convert a summary to the JSON object that the manifest stores."""
     in_utc = replace(summary, started=summary.started.astimezone(UTC), stopped=summary.stopped.astimezone(UTC))
     record = to_json(in_utc) | {"tablespaces": [[space.oid, space.location] for space in summary.tablespaces]}
-    return {name: value for name, value in record.items() if value or name not in {"part", "damaged_pages"}}
+    return {name: value for name, value in record.items() if value or name not in _OPTIONAL}
 
 
 def _summary(record: Mapping[str, Any]) -> Summary:

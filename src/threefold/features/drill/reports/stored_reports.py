@@ -15,7 +15,8 @@ from threefold.features.drill.reports.report_summary import ReportSummary, drill
 from threefold.features.drill.reports.signed_files import Files, pack, unpack
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.recover.estimate.estimate import DEFAULT_RATES, Rates
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.stores.store import ObjectStore
 
@@ -60,6 +61,13 @@ class StoredReports:
     async def summary(self, name: str) -> ReportSummary | None:
         body = await self._documents.read(f"summaries/{name}")
         return None if body is None else ReportSummary.decode(body)
+
+    async def rates(self) -> Rates:
+        """Return the rates of the drills. If they are unknown, return the defaults: nothing fails for an estimate."""
+        try:
+            return (await self.history()).rates
+        except Unavailable:
+            return DEFAULT_RATES
 
     async def history(self) -> DrillHistory:
         """Reads the summaries from the newest back to a passed drill. A damaged one does not count as passed."""

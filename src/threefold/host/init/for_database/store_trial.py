@@ -24,6 +24,7 @@ from threefold.health.requirements.activity import (
 )
 from threefold.host.init.create import BUCKET
 from threefold.host.init.dialogue import Dialogue
+from threefold.host.init.for_database.download_rate import measure_download
 from threefold.host.init.from_stores.given import given_stores, serving_disks
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
@@ -31,7 +32,7 @@ from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailab
 from threefold.protect.leader.log_init import require_separate
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
-from threefold.settings.sections.store_section import Store
+from threefold.settings.sections.store_section import Store, places_of
 from threefold.settings.store_markers import mark_new_system
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.server.server_process import create_bucket
@@ -67,6 +68,7 @@ class Trial:
     activity: Activity = ASSUMED
     database_bytes: float = _ASSUMED_BYTES
     keeping: tuple[Keeping, ...] = ()  # of the stores that have passed
+    download_rate: int = 0  # bytes a second from those of them that a disaster leaves; 0 if it is unknown
 
     @property
     def failed(self) -> list[str]:
@@ -84,7 +86,7 @@ async def run_trial(settings: Settings, dsn: str | None, clock: Clock) -> Trial:
     first = None
     with suppress(ThreefoldError):
         first = await read_counters(dsn) if dsn else None
-    trial = Trial(await _test_stores(settings, clock))
+    trial = await _test_stores(settings, clock)
     passed = [store for store in settings.store if store.name not in trial.failed]
     trial = replace(trial, keeping=tuple(await probe_keeping(settings, passed, clock)))
     if dsn and first:
@@ -103,7 +105,7 @@ async def _activity_since(first: Counters, dsn: str, clock: Clock) -> Activity:
     return activity_between(first, last)
 
 
-async def _test_stores(settings: Settings, clock: Clock) -> dict[str, StoreTrial]:
+async def _test_stores(settings: Settings, clock: Clock) -> Trial:
     """Time all stores first, and probe them afterwards: a probe's large object would delay the others' writes."""
     tested_as = _representatives(settings)
     results: dict[str, StoreTrial] = {}
@@ -125,7 +127,10 @@ async def _test_stores(settings: Settings, clock: Clock) -> dict[str, StoreTrial
             results[store.name] = replace(verdict, write_s=write_s)
         passed = {store.name: client for store, client in opened if not results[store.name].problem}
         results |= await _duplicates(passed, clock)
-    return {name: results[tested] for name, tested in tested_as.items()}
+        at_site = places_of(settings.store)
+        distant = [client for name, client in passed.items() if not at_site[name] and not results[name].problem]
+        download_rate = await measure_download(distant, clock)
+    return Trial({name: results[tested] for name, tested in tested_as.items()}, download_rate=download_rate)
 
 
 async def _duplicates(stores: Mapping[str, ObjectStore], clock: Clock) -> dict[str, StoreTrial]:
