@@ -51,11 +51,22 @@ RECOVERED: Final = ".after-recovery"  # `recover` has started a successor; the n
 HAD_SERVICES: Final = ".had-services"  # `down --release` removed services, so hints propose `up --service`
 
 RECOVERY_SHEET: Final = "recovery-sheet.html"  # the page to print, with which the system comes back on another machine
+RECOVERY_SUFFIX: Final = ".recovery"
 
 
 def sheet_record(system: str) -> str:
     """Name the file that records what a system's printed recovery sheet says."""
     return f".recovery-sheet-{system}.json"
+
+
+def recovery_file(system: str) -> str:
+    """Name the encrypted file with which one command recovers a system on another machine."""
+    return f"{system}{RECOVERY_SUFFIX}"
+
+
+def recovery_file_record(system: str) -> str:
+    """Name the file that records what the user's copy of a system's recovery file has."""
+    return f".recovery-file-{system}.json"
 
 
 def store_memory(system: str) -> str:

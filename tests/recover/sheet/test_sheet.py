@@ -34,6 +34,12 @@ SERVER = ServerFacts(17)
 SFTP = {"url": "sftp://dr@nas.invalid/dr", "password": "env:NAS", "host_key": "SHA256:" + "a" * 43}
 
 
+@pytest.fixture(autouse=True)
+def _right_recovery_file(monkeypatch: pytest.MonkeyPatch) -> None:
+    """These settings have no key, so they get no file. test_recovery_file.py covers its notes."""
+    monkeypatch.setattr("threefold.health.checks.printed_sheet.file_changes", lambda *_: [])
+
+
 def _settings(folder: Path, first: dict[str, str] | None = None, **more: Any) -> Settings:
     stores = [
         {"name": "S1", "url": "s3://one"} | (first or {}),

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import shlex
 import subprocess
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +32,8 @@ from threefold.host.systemd.unit_folder import units_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.protect.guard.guard_wiring import guard_files
+from threefold.recover.sheet.recovery_file import file_changes
+from threefold.settings.master_keys import keyring_from
 from threefold.settings.sections.sections import Settings, load
 
 _NOT_IN_USE: Final = "[bold yellow]The change is not in use yet.[/]"
@@ -93,6 +96,9 @@ def set_alerts(given: SetOptions) -> None:
     lines += apply_receivers(before, settings, chosen, given.output)
     if chosen.has_receiver and not settings.alerts.faults:
         given.output.warn("faults is false in the settings: only mass changes are reported")
+    with suppress(ThreefoldError):  # this user may lack the key file; `status` then says it
+        if file_changes(settings, keyring_from(settings)):
+            lines.append("Your recovery file lacks these addresses. To write a new one:  threefold keys sheet")
     given.output.report({"changed": list(chosen.alerts_keys())} | receiver_facts(reasons), *lines)
     if any(reasons.values()):
         raise Unavailable(

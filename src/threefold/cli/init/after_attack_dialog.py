@@ -111,8 +111,8 @@ def init_after_attack(given: InitOptions, old: Settings) -> None:
         f"New recovery passphrase:  [bold]{passphrase}[/]",
         "",
         "It is shown only once. Keep it and the stores' new keys [bold]away from this machine[/].",
-        "After the first `up`, print the new recovery sheet:",
-        f"  {escape(str(sheet))}",
+        "After the first `up`, write the new recovery file and sheet:",
+        "  threefold keys sheet",
         "",
         f"Next:  {escape(up)}",
     ]

@@ -25,6 +25,7 @@ from threefold.cli.init.store_report import (
     verdict,
 )
 from threefold.cli.shared.common import execute
+from threefold.cli.shared.keep_safe import keeping_lines, recovery_file_for
 from threefold.features.cost.stores_outlook import outlook_of
 from threefold.health.requirements.applications import after_row_text
 from threefold.health.requirements.cluster_rules import one_address
@@ -87,12 +88,15 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
     kept = with_answers((), trial.keeping)
     remember(settings, keeping=kept, download_rate=trial.download_rate)
     sheet = write_sheet(settings, server or ServerFacts(), SystemClock().now())
+    file = recovery_file_for(settings, folder / local_files.SETTINGS, given.output)
 
     made = [str(folder), *(f"the contents of {each}" for each in store_folders)]
     warnings = [*_warnings(choices), *store_warnings(settings, trial, outlook, made)]
     survival = survival_of(settings, kept)
     warnings += attack_warnings(settings, survival, trial)
-    facts = _facts(choices, applications, folder) | {"warnings": warnings, "sheet": sheet} | tried
+    facts = (
+        _facts(choices, applications, folder) | {"warnings": warnings, "sheet": sheet, "recovery_file": file} | tried
+    )
     facts |= store_facts(trial, outlook) | {"attack": survival and survival.record()}
     state = f"is written, but {together(trial.failed)} cannot be used yet" if trial.failed else "is ready"
     summary = [*_summary(choices, applications), *_store_lines(choices, folder, trial), *outlook_lines(trial, outlook)]
@@ -109,10 +113,10 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None,
         *_next_step(given.folder, settings, server or ServerFacts()),
     ]
     human += [
-        "Keep the passphrase and the stores' keys [bold]away from this machine[/], and print the",
-        "recovery sheet. With these, you can recover on a new machine.",
-        f"  {escape(str(sheet))}",
-        *([] if server else ["Print it after the first `up`, which adds the version of PostgreSQL."]),
+        "Keep the passphrase [bold]away from this machine[/].",
+        "",
+        *keeping_lines(settings, file, sheet),
+        *([] if server else ["Print the sheet after the first `up`, which adds the version of PostgreSQL."]),
         "",
         *(_SYSTEM_EXISTS if trial.has_system else steps),
     ]

@@ -18,6 +18,7 @@ from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.init.receiver_check import tried_choices
 from threefold.cli.init.store_report import require_passed
 from threefold.cli.shared.common import execute
+from threefold.cli.shared.keep_safe import keeping_lines, recovery_file_for
 from threefold.cli.shared.output import Output
 from threefold.features.crm_plugin import required_crm
 from threefold.features.desk_feed.desk_client import notice_test
@@ -75,6 +76,7 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
     sheet = write_sheet(settings, facts_of_new_database(), SystemClock().now())
     key_file = config.parent / local_files.SECRETS / KEY_FILE
     facts = tried | {"folder": config.parent, "config": config, "sheet": sheet, "url": choices.url}
+    facts["recovery_file"] = file = recovery_file_for(settings, config, given.output)
     facts |= {"key_file": key_file, "crm_port": choices.ports.crm, "primary_port": choices.ports.primary}
     lines = [f"[bold]{escape(str(config.parent))}[/] is ready for an emergency desk.", ""]
     lines += [*(escape(wrapped(text, label)) for label, text in _summary(choices, settings)), *on_fault, ""]
@@ -85,6 +87,7 @@ def init_desk(given: InitOptions, url: str, own_passphrase: str | None, unattend
         facts["passphrase"] = passphrase
         lines += [f"Recovery passphrase:  [bold]{passphrase}[/]", ""]
         lines += ["It is the desk's own, and is shown only once. Keep it away from this machine.", ""]
+    lines += [*keeping_lines(settings, file, sheet), ""]
     service = " --service" if systemd_runs() else ""
     given.output.report(facts, *lines, f"Next:  threefold up {escape(shlex.quote(str(given.folder)))}{service}")
 

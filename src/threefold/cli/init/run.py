@@ -11,6 +11,7 @@ from threefold.cli.init.options import InitOptions
 from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.init.receiver_check import tried_choices
 from threefold.cli.shared.channel_options import channel_values
+from threefold.cli.shared.keep_safe import recovery_file_for
 from threefold.features.crm_plugin import required_crm
 from threefold.host.init.create import checked_passphrase, create_home, ports_with, refuse_unless_new
 from threefold.host.init.unattended_choices import Unattended, completed, from_options
@@ -69,9 +70,11 @@ def init(given: InitOptions) -> None:
     unattended = completed(unattended, dialogue_of_process())
     home = create_home(given.folder, passphrase=passphrase, ports=ports, unattended=unattended)
     tried, on_fault = tried_choices(home.folder / local_files.SETTINGS, unattended, output)
-    sheet = write_sheet(load(home.folder / local_files.SETTINGS), facts_of_new_database(), SystemClock().now())
+    settings = load(home.folder / local_files.SETTINGS)
+    sheet = write_sheet(settings, facts_of_new_database(), SystemClock().now())
     facts = tried | {
         "sheet": sheet,
+        "recovery_file": recovery_file_for(settings, home.folder / local_files.SETTINGS, output),
         "folder": home.folder,
         "config": home.folder / local_files.SETTINGS,
         "primary_port": home.ports.primary,

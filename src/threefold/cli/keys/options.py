@@ -28,11 +28,15 @@ class ExportOptions(KeyOptions, work="run:export"):
 
 
 class SheetOptions(KeyOptions, work="sheet:sheet"):
-    """Write the recovery sheet: one page to print, with which the system comes back on a machine that has nothing.
+    """Write the recovery file and the recovery sheet, with which the system comes back on a machine that has nothing.
 
-    It has the stores' addresses and certificates, what the machine needs, the commands, the SQL that frees waiting
-    commits, and empty lines for where the passphrase and the stores' keys are kept. It has no secret. `threefold init`
-    writes the first one, and `threefold status` says when you need a new one.
+    The file has the stores' addresses, keys and certificates, and the addresses for alerts. It is encrypted: the
+    passphrase or two shares open it. With it, `threefold recover` is the only command of a recovery.
+
+    The sheet is one page to print, and has no secret. It has that command, the steps of a recovery without the file,
+    and the SQL that frees waiting commits.
+
+    `threefold init` writes the first ones, and `threefold status` says when you need new ones.
 
     [bold]Example:[/] threefold keys sheet --to /tmp/sheet.html
     """
@@ -40,7 +44,9 @@ class SheetOptions(KeyOptions, work="sheet:sheet"):
     to: Annotated[
         Path | None,
         typer.Option(
-            "--to", help="The file to write. Default: recovery-sheet.html in the settings' folder.", metavar="FILE"
+            "--to",
+            help="Where to write the sheet. Default: recovery-sheet.html in the settings' folder.",
+            metavar="FILE",
         ),
     ] = None
 

@@ -20,6 +20,7 @@ from threefold.kernel.disk import secret_file
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.protect.components import open_parts
 from threefold.protect.guard.guard_wiring import refuse_on_copy
+from threefold.recover.sheet.recovery_file import record_new_opener
 from threefold.settings import master_keys
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.master_keys import key_file, replace_wrapped
@@ -51,7 +52,11 @@ async def split(given: SplitOptions) -> None:
         work = rewrap.Rewrap(parts.all_stores, parts.keyring, output.note)
         await work.run([new_split.opener], rewrap.of_kind(wrapped_copies, new_split.opener))
     facts = {"split": new_split.opener.split, "to": given.to, "needed": 2, "of": 3, **_facts(parts.keyring)}
-    output.result(facts, f"Any two shares of splitting {new_split.opener.split} open the key, on every store.")
+    output.result(
+        facts,
+        f"Any two shares of splitting {new_split.opener.split} open the key, on every store.",
+        *_file_is_outdated(given.settings),
+    )
 
 
 async def rotate(given: RotateOptions) -> None:
@@ -90,6 +95,7 @@ async def _prepare_key(given: RotateOptions) -> None:
         f"No data is encrypted with it yet. Copy {path} to every host that has one (the second DRaaS server, the other "
         "site's agent, sentinels, the CRM, files agents) and restart the processes there; a files agent reloads it. "
         "Then run: threefold keys rotate --activate",
+        *(_file_is_outdated(settings) if new_shares else ()),
     )
 
 
@@ -152,7 +158,15 @@ async def _change_passphrase(given: RotateOptions) -> None:
         f"The new passphrase opens key {parts.keyring.newest} on every store; the old one no longer works there.\n"
         "The old passphrase still opens old copies of the wrapped key. If one may have been copied, change the key: "
         "threefold keys rotate --key",
+        *_file_is_outdated(settings),
     )
+
+
+def _file_is_outdated(settings: Settings) -> list[str]:
+    """Record that the recovery file does not open with the new passphrase or shares, and return the advice."""
+    if not record_new_opener(settings):
+        return []
+    return ["Your recovery file still opens as before. Destroy it, and fetch a new one: threefold keys sheet"]
 
 
 async def verify(given: KeysVerifyOptions) -> None:

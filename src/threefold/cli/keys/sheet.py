@@ -1,21 +1,16 @@
-"""`threefold keys sheet`: writes the recovery sheet."""
+"""`threefold keys sheet`: writes the recovery sheet and the recovery file."""
 
 from __future__ import annotations
 
 from dataclasses import asdict
 
-from rich.markup import escape
-
 from threefold.cli.keys.options import SheetOptions
-from threefold.recover.sheet.recovery_sheet import facts_of_system, sheet_of, write_sheet
+from threefold.cli.shared.keep_safe import renew_sheet_and_file
+from threefold.recover.sheet.recovery_sheet import sheet_of
 
 
 async def sheet(given: SheetOptions) -> None:
     async with given.open("keys") as parts:
-        facts, now = await facts_of_system(parts), parts.clock.now()
-    file = write_sheet(given.settings, facts, now, given.to)
-    given.output.result(
-        {"file": file, **asdict(sheet_of(given.settings, facts, now))},
-        f"[bold]{escape(str(file))}[/] is the recovery sheet.",
-        "Print it from a browser, fill in its empty lines, and keep it away from this site.",
-    )
+        written = await renew_sheet_and_file(parts, given.config, given.output, sheet_to=given.to)
+        content = sheet_of(given.settings, written.server, parts.clock.now())
+    given.output.report({"file": written.sheet, "recovery_file": written.file, **asdict(content)}, *written.lines)

@@ -113,11 +113,11 @@ def _of_setup(context: Context, features: HealthFeatures) -> list[Check]:
         ),
         Check(
             name="sheet",
-            question="the printed recovery sheet is still right",
+            question="the recovery sheet and the recovery file are still right",
             run=partial(printed_sheet.check_sheet, context),
             kinds={
                 printed_sheet.KIND: FindingKind(
-                    "A change has outdated the printed recovery sheet.", severities=(Severity.NOTE,)
+                    "The printed recovery sheet or the recovery file is outdated.", severities=(Severity.NOTE,)
                 )
             },
             in_status=InStatus.ALWAYS,

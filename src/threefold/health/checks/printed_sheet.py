@@ -1,4 +1,4 @@
-"""Checks whether the printed recovery sheet is still right."""
+"""Checks whether the printed recovery sheet and the recovery file are still right."""
 
 from __future__ import annotations
 
@@ -11,13 +11,15 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import together
 from threefold.recover.sheet.printed import changes, essentials_of, read_printed
+from threefold.recover.sheet.recovery_file import file_changes
 from threefold.recover.sheet.server_facts import ServerFacts, read_server
+from threefold.settings.deployment_reader import ownership_of
 
 KIND: Final = "sheet-outdated"
 
 
 async def check_sheet(context: Context) -> list[Finding]:
-    """Return a note if a change has outdated the sheet. While the primary is away, only the settings count."""
+    """Return a note if a change has outdated either. While the primary is away, only the settings count."""
     settings = context.present_settings
     printed = read_printed(settings)
     if printed is None:
@@ -25,10 +27,21 @@ async def check_sheet(context: Context) -> list[Finding]:
     facts = ServerFacts()
     with suppress(ThreefoldError):
         facts = await read_server(context.primary().dsn, context.timeout_s)
-    changed = changes(printed, essentials_of(settings, facts))
-    if not changed:
-        return []
-    cause = f"the printed recovery sheet is outdated: {together(changed)} changed"
-    return [
-        Finding(KIND, Severity.NOTE, cause, Remedy("print a new one: ", Command("keys sheet").quoted), subject="sheet")
-    ]
+    of_sheet = changes(printed, essentials_of(settings, facts))
+    of_file = file_changes(settings, context.parts.keyring)
+    changed = together(list(dict.fromkeys([*of_sheet, *(of_file or ())])))
+    if of_sheet and of_file:
+        return _note(
+            f"the printed recovery sheet is outdated, as is the recovery file: {changed} changed", "renew both"
+        )
+    if of_sheet:
+        return _note(f"the printed recovery sheet is outdated: {changed} changed", "print a new one")
+    if of_file:
+        return _note(f"the recovery file is outdated: {changed} changed", "write a new one")
+    if of_file is None and not ownership_of(settings).is_declared:
+        return _note("there is no recovery file yet, with which a recovery takes one command", "write it")
+    return []
+
+
+def _note(cause: str, step: str) -> list[Finding]:
+    return [Finding(KIND, Severity.NOTE, cause, Remedy(f"{step}: ", Command("keys sheet").quoted), subject="sheet")]

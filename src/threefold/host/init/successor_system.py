@@ -37,7 +37,7 @@ from threefold.host.init.for_database.store_choice import (
     stores_of,
 )
 from threefold.host.init.from_stores import successor
-from threefold.host.init.from_stores.settings_review import leaves_of, review
+from threefold.host.init.from_stores.settings_review import review
 from threefold.host.init.from_stores.waiting_settings import is_asked_for
 from threefold.host.init.key_reach import is_accepted, public_key_of
 from threefold.host.init.settings_change import change_settings
@@ -52,7 +52,7 @@ from threefold.settings.no_credentials import UNKNOWN_BUCKET, lacks_credentials,
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.store_section import SECRET_FILES, Store
-from threefold.settings.sections.toml_tables import OFF, KeyPath, off_paths, to_text, with_store
+from threefold.settings.sections.toml_tables import OFF, KeyPath, leaves_of, off_paths, to_text, with_store
 from threefold.settings.stored_settings import WITHHELD, secrets_of, storable_tables
 from threefold.storage.stores.address import StoreConfig, location_of, shares_objects
 from threefold.storage.stores.store import Unknown

@@ -1,5 +1,6 @@
-"""The parts of the recovery sheet, which recovery_sheet.py puts together.
+"""What a user keeps for a recovery: the sheet (recovery_sheet.py) and the file (recovery_file.py, file_format.py).
 
-server_facts.py and reaching_stores.py collect the facts, machine_steps.py and release.py write the instructions, and
-page.py lays them out. printed.py finds out whether the sheet that the user has printed is still right.
+server_facts.py and reaching_stores.py collect the sheet's facts, machine_steps.py and release.py write its
+instructions, and page.py lays them out.
+printed.py finds out whether the sheet that the user has printed is still right.
 """

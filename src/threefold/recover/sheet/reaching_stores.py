@@ -111,6 +111,11 @@ def _authority_of(settings: Settings, store: Store) -> str:
     return ""
 
 
+def trusted_for(settings: Settings, store: Store) -> str:
+    """Return the certificates that a new machine may need for a store, beyond the public ones. Raises BadInput."""
+    return own_authorities() if _relies_on_machine(store) else certificates_of(settings, store)
+
+
 def _certificate_need(text: str, stores: list[Store]) -> MachineNeed:
     files = [certificate_file(each) for each in stores]
     what = f"The certificate authority of {together([each.name for each in stores])}, as {together(files)}"

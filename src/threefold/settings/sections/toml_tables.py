@@ -19,6 +19,7 @@ KeyPath = tuple[str | int, ...]  # such as ("drill", "plan", 0, "command")
 OFF: Final = "#off "
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
 _HEADER: Final = re.compile(r"^(?=[ \t]*(?:#off )?\[)", re.MULTILINE)
+FILE_KEYS: Final = frozenset({"ca_file", "smtp_ca_file", "tls_certificate", "tls_key", "prices"})  # each names a file
 
 
 def to_text(tables: Mapping[str, Any], off: Collection[KeyPath] = ()) -> str:
@@ -134,6 +135,15 @@ def with_store(text: str, name: str, table: Tables) -> str:
         return block.startswith("[[store]]") and tomllib.loads(block)["store"][0].get("name") == name
 
     return "".join(to_text({"store": [table]}) + "\n" if is_meant(each) else each for each in _HEADER.split(text))
+
+
+def leaves_of(path: KeyPath, value: Any) -> Iterator[tuple[KeyPath, Any]]:
+    """Yield each key at or below ``path``, with its value."""
+    if isinstance(value, dict):
+        for key, each in value.items():
+            yield from leaves_of((*path, key), each)
+    else:
+        yield path, value
 
 
 def dotted(path: KeyPath) -> str:

@@ -15,12 +15,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from threefold.kernel.crypto import wrapped_keys
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import WrappedKeyInfo
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.quorum.object_keys import WRAPPED, wrapped_master_key_id
 from threefold.storage.quorum.obsolete_keys import obsolete_keys_in
 from threefold.storage.stores.confirm import Stored, create_confirmed
@@ -65,6 +68,33 @@ async def copies(stores: Mapping[str, ObjectStore], keyring: Keyring) -> list[Wr
     """
     each_store = await asyncio.gather(*(copies_on(store, keyring) for store in stores.values()))
     return _with_replaced([copy for found in each_store for copy in found], keyring)
+
+
+async def valid_wrapped_keys(stores: Mapping[str, ObjectStore], keyring: Keyring) -> list[bytes]:
+    """Return the wrapped keys that have the key in force, and that no newer one replaces.
+
+    It waits for only two stores, because a change is made on all three. The result is empty if none answers.
+    """
+    tasks = [asyncio.create_task(copies_on(store, keyring)) for store in stores.values()]
+    answers = []
+    try:
+        for task in asyncio.as_completed(tasks):
+            with suppress(Unavailable):
+                answers.append(await task)
+            if len(answers) >= QUORUM:
+                break
+    finally:
+        await cancel_and_wait(*tasks)
+    found = [copy for copy in _with_replaced([copy for each in answers for copy in each], keyring) if not copy.replaced]
+    bodies = [copy.body for copy in found]
+
+    def is_valid(copy: WrappedCopy) -> bool:
+        """Decide whether the copy has the key in force. No key authenticates one of version 1."""
+        if isinstance(copy.info, WrappedKeyInfo) and copy.info.first:
+            return copy.info.key_id == keyring.key_id and bodies.count(copy.body) >= QUORUM
+        return wrapped_keys.contains_master_key(copy.body, keyring, keyring.key_id)
+
+    return list(dict.fromkeys(copy.body for copy in found if is_valid(copy)))
 
 
 def _with_replaced(found: list[WrappedCopy], keyring: Keyring) -> list[WrappedCopy]:

@@ -18,7 +18,7 @@ from threefold.health.alerts.channel_kinds import CHANNEL_KINDS
 from threefold.kernel import local_files
 from threefold.kernel.network.loopback import is_loopback
 from threefold.protect.applications.known_applications import presets
-from threefold.settings.sections.toml_tables import KeyPath, Tables, dotted, value_text
+from threefold.settings.sections.toml_tables import FILE_KEYS, KeyPath, Tables, dotted, leaves_of, value_text
 from threefold.settings.stored_settings import WITHHELD
 
 _RUNS: Final = "runs a program"
@@ -84,7 +84,6 @@ WHOLE_SECTIONS: Final = {
     "source": "contacts the managed database; `threefold source promote` needs it",
 }
 _FOLDERS: Final = {"data_dir", "guard_dir", "spool_dir", "reports", "work_dir", "audit", "folder", "erasures"}
-FILE_KEYS: Final = {"ca_file", "smtp_ca_file", "tls_certificate", "tls_key", "prices"}
 _RESERVED: Final = {local_files.KEYS, local_files.SECRETS, local_files.STORAGE, local_files.SETTINGS, ".."}
 _PLAIN_VALUES: Final = {"standby": ("cold",), "policy": ("confirm", "manual")}
 
@@ -215,15 +214,6 @@ def _is_of_preset(query: str) -> bool:
         if files.references
     )
     return any(re.fullmatch(pattern, query.strip()) for pattern in patterns)
-
-
-def leaves_of(path: KeyPath, value: Any) -> Iterator[tuple[KeyPath, Any]]:
-    """Yield each key at or below ``path``, with its value."""
-    if isinstance(value, dict):
-        for key, each in value.items():
-            yield from leaves_of((*path, key), each)
-    else:
-        yield path, value
 
 
 def _lines(path: KeyPath, value: Any) -> Iterator[str]:

@@ -17,7 +17,7 @@ from typing import Any, Final
 import psycopg
 
 from threefold.health.alerts.channel_kinds import CHANNEL_KEYS, URL_KEYS
-from threefold.host.init.from_stores.settings_review import FILE_KEYS, HeldSettings, leaves_of, review
+from threefold.host.init.from_stores.settings_review import HeldSettings, review
 from threefold.host.init.from_stores.successor import at_server_of
 from threefold.host.init.settings_change import change_settings
 from threefold.kernel import local_files
@@ -25,7 +25,15 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
 from threefold.settings.sections.sections import Settings, load
-from threefold.settings.sections.toml_tables import KeyPath, dotted, off_paths, switched_on, with_keys_switched_on
+from threefold.settings.sections.toml_tables import (
+    FILE_KEYS,
+    KeyPath,
+    dotted,
+    leaves_of,
+    off_paths,
+    switched_on,
+    with_keys_switched_on,
+)
 from threefold.settings.sections.values import is_address
 from threefold.settings.stored_settings import WITHHELD
 

@@ -98,6 +98,7 @@ def _own_paths(settings: Settings) -> Iterator[Path]:
     yield from (settings.path(Path(each.removeprefix("file:"))).absolute() for each in references)
     yield from (
         folder / local_files.VARIABLES,
+        folder / local_files.recovery_file(settings.system.name),
         Path(f"/etc/threefold/{settings.system.name}{local_files.VARIABLES_SUFFIX}"),
     )
     if settings.keys.master == _KEY_OF_INIT and all(os.path.lexists(folder / each) for each in _FOLDERS_OF_INIT):
