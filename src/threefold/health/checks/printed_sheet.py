@@ -29,15 +29,15 @@ async def check_sheet(context: Context) -> list[Finding]:
         facts = await read_server(context.primary().dsn, context.timeout_s)
     of_sheet = changes(printed, essentials_of(settings, facts))
     of_file = file_changes(settings, context.parts.keyring)
-    changed = together(list(dict.fromkeys([*of_sheet, *(of_file or ())])))
     if of_sheet and of_file:
+        changed = together(list(dict.fromkeys([*of_sheet, *of_file])))
         return _note(
             f"the printed recovery sheet is outdated, as is the recovery file: {changed} changed", "renew both"
         )
     if of_sheet:
-        return _note(f"the printed recovery sheet is outdated: {changed} changed", "print a new one")
+        return _note(f"the printed recovery sheet is outdated: {together(of_sheet)} changed", "print a new one")
     if of_file:
-        return _note(f"the recovery file is outdated: {changed} changed", "write a new one")
+        return _note(f"the recovery file is outdated: {together(of_file)} changed", "write a new one")
     if of_file is None and not ownership_of(settings).is_declared:
         return _note("there is no recovery file yet, with which a recovery takes one command", "write it")
     return []
