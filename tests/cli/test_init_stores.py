@@ -22,6 +22,7 @@ from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database import store_trial
 from threefold.host.init.for_database.database_login import DatabaseLogin
 from threefold.host.init.for_database.store_choice import store_at_url, stores_of
+from threefold.protect.reports.store_memory import recall
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.open_store import open_store
 
@@ -91,6 +92,12 @@ def test_each_store_is_tested_and_a_failure_is_no_error(run: Init, tmp_path: Pat
     assert result["commit_delay_ms"] == max(one["write_ms"], three["write_ms"])
     assert (result["stores_passed"], result["commits_basis"]) == (False, "assumed")
     assert not list((tmp_path / "disk").glob("test-*"))
+    assert recall(load(tmp_path / "dr/threefold.toml")).download_rate > 0
+
+
+def test_stores_at_the_site_say_nothing_about_the_line(run: Init, tmp_path: Path) -> None:
+    assert run(*(str(tmp_path / name) for name in "abc"))["stores_passed"]
+    assert recall(load(tmp_path / "dr/threefold.toml")).download_rate == 0
 
 
 @pytest.fixture(scope="module")

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.statuses import NOW, status_of
 from tests.support.storage.replay_inputs import MB16
-from threefold.health.status.recovery_outlook import basis
+from threefold.health.status.recovery_outlook import basis, brief_sentences
 from threefold.kernel.lsn import Lsn
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet
 from threefold.recover.estimate.current_estimate import NO_FILES, ReportedFiles, outlook_of, snapshots_of, stored_files
@@ -38,6 +38,33 @@ def _snapshot(segment: int, **more) -> Summary:
 
 def test_the_estimate_adds_the_fixed_time_and_each_size_by_its_rate():
     assert estimate(LARGE, DEFAULT_RATES) == Times(total=68, fixed=3, snapshot=20, log=25, files=10 + 10)
+
+
+def test_a_slow_line_bounds_each_part_and_the_protection_is_added():
+    snapshot = _snapshot(1, stored=250 * 10**6, download_rate=12_500_000)
+    outlook = outlook_of([snapshot], Lsn(MB16 + 200 * 10**6), ReportedFiles(1500, 500 * 10**6), DEFAULT_RATES)
+    assert outlook.seconds == Times(total=83, fixed=3, snapshot=20, log=4, files=1 + 40, protection=15)
+    assert brief_sentences(outlook) == [
+        "It would take about 1 min 30 s until people work, on a line of 100 Mbit/s.",
+        "Add the time to install a new machine and to start the application.",
+    ]
+
+
+def test_a_line_that_was_never_measured_is_named():
+    outlook = outlook_of([_snapshot(1)], Lsn(2 * MB16), NO_FILES, DEFAULT_RATES)
+    assert brief_sentences(outlook)[0].endswith("plus the download: no drill has measured the line.")
+    assert "Without the download: no drill has measured the line." in basis(outlook)
+
+
+def test_the_rate_of_a_drill_replaces_the_line_and_a_small_drill_does_not_count_the_line_twice():
+    on_line = replace(DEFAULT_RATES, download=12_500_000)
+    large = replace(LARGE, stored_snapshot_bytes=10**9)
+    measured = measured_times(total_s=73, snapshot_s=10, log_s=53, files_s=10)
+    assert estimate(large, rates_after(on_line, large, measured, JANUARY, "dr-1")) == measured
+
+    small = Sizes(300 * 10**6, 0, stored_snapshot_bytes=100 * 10**6)
+    rates = rates_after(on_line, small, measured_times(total_s=13, snapshot_s=8, log_s=1, files_s=0), JANUARY, "dr-1")
+    assert estimate(small, rates) == Times(total=13, fixed=5, snapshot=8, log=0, files=0)
 
 
 def test_the_rates_of_a_drill_estimate_that_drill():

@@ -13,6 +13,10 @@ from tests.support.ports import free_port
 from tests.support.sites.drill_site import configure, start
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.sites.upgrading import Build, earlier_build
+from threefold.features.drill.stored_estimate import estimate_from_stores
+from threefold.kernel.local_files import store_memory
+from threefold.protect.reports.store_memory import remember
+from threefold.settings.sections.sections import load
 
 ONE_SECOND = '[snapshot]\nmax_replay = "1s"\n'  # 80 MB at the default rate
 BEFORE_ESTIMATES = "8f7ed48e"
@@ -110,6 +114,27 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
         assert (await here.done("drill", "run", "--dry-run"))["timing"]["rates"] == after["rates"]
         await _until_shown(here, origin, metrics, after["seconds"]["total"])
         await _released_build_reads(here, tmp_path)
+
+
+@pytest.mark.slow
+async def test_the_measured_line_reaches_status_and_a_machine_that_has_only_the_stores():
+    async with site(18) as here:
+        remember(load(here.config), download_rate=125_000)
+        leader = await here.protect()
+        async with here.parts() as parts:
+            assert await estimate_from_stores(parts) is None
+        snapshot = await here.done("snapshot")
+        shown = (await here.status_when(lambda found: found["recovery_estimate"]))["recovery_estimate"]
+        assert shown["seconds"]["snapshot"] == pytest.approx(snapshot["bytes_sent"] / 125_000, rel=0.1)
+        assert "The line from the stores, as `init` measured it: 1.0 Mbit/s." in await printed(here, "status", "-v")
+
+        leader.kill()
+        here.destroy_primary()
+        (here.config.parent / store_memory("crm")).unlink()
+        async with here.parts() as parts:
+            found = await estimate_from_stores(parts)
+        assert found.outlook.seconds.total == pytest.approx(shown["seconds"]["total"], rel=0.05)
+        assert "until people work, if this line carries 1.0 Mbit/s, as the old one did." in found.sentence
 
 
 async def _until_shown(here: Site, origin: str, metrics: str, seconds: float) -> None:
