@@ -32,17 +32,17 @@ from threefold.kernel.errors import NotFound
 _RESTORED: Final = "restored-"  # the names of the targets begin with it
 _RESTIC_PACKAGE: Final = "restic=0.18.1"
 _CONNECTIONS: Final = ("--option", "s3.connections=8")  # as many as a restore of Threefold uses; restic's default is 5
-_RESTORE_OPTIONS: Final = (*_CONNECTIONS, "--no-lock")
+RESTORE_OPTIONS: Final = (*_CONNECTIONS, "--no-lock")
 # Where only the restore is measured. Random content does not shrink, and restic restores it faster without zstd.
 _PREPARING_OPTIONS: Final = ("--compression", "off", "--no-extra-verify")
 
 
 def peer(*, only_restore: bool) -> str:
     """Describe restic's version, settings and store. Raises NotFound if restic cannot be installed."""
-    version = " ".join(run([_program(), "version"]).out.split()[:2])
+    version = " ".join(run([restic_program(), "version"]).out.split()[:2])
     backup = " ".join((*_CONNECTIONS, *(_PREPARING_OPTIONS if only_restore else ())))
     return (
-        f"{version}; backup {backup}; restore {' '.join(_RESTORE_OPTIONS)}, with the cache of its backup; "
+        f"{version}; backup {backup}; restore {' '.join(RESTORE_OPTIONS)}, with the cache of its backup; "
         "its store is one of the three `threefold storage serve` on this machine that Threefold uses, by S3 without TLS"
     )
 
@@ -67,7 +67,7 @@ def restores(folder: Path | None, files: int, megabytes: float, rounds: int) -> 
     """Measure only restores, from first copies that are made once and at the same time. Raises as `compare` does."""
     runs: dict[str, list[Figures]] = {"restic": [], "ours": []}
     with Rig(folder) as rig:
-        agent, environment = Agent(rig), _restic_environment(rig)
+        agent, environment = Agent(rig), restic_environment(rig)
         with rig.ours():
             files_seed.begin_set(agent)
         agent.fill(files, megabytes * 1e6)
@@ -84,7 +84,8 @@ def restores(folder: Path | None, files: int, megabytes: float, rounds: int) -> 
     return {name: medians(of) for name, of in runs.items()} | {"bare writes": bare}
 
 
-def _program() -> str:
+def restic_program() -> str:
+    """Return the path of restic. Raises NotFound if it cannot be installed."""
     try:
         return str(conda.installed(_RESTIC_PACKAGE) / "restic")
     except pytest.skip.Exception as error:
@@ -107,11 +108,12 @@ def _our_restore(rig: Rig, agent: Agent) -> Figures:
 
 
 def _restic(rig: Rig, agent: Agent) -> Figures:
-    environment = _restic_environment(rig)
+    environment = restic_environment(rig)
     return _restic_backup(agent, environment) | _restic_restore(rig, agent, environment)
 
 
-def _restic_environment(rig: Rig) -> dict[str, str]:
+def restic_environment(rig: Rig) -> dict[str, str]:
+    """Return the variables for a repository on the rig's first store."""
     store = STORES[0]
     return {
         "RESTIC_REPOSITORY": f"s3:http://{rig.address(store)}/{BUCKET}/restic",
@@ -124,14 +126,16 @@ def _restic_environment(rig: Rig) -> dict[str, str]:
 
 
 def _restic_backup(agent: Agent, environment: Mapping[str, str], *options: str) -> Figures:
-    run([_program(), "init"], environment=environment)
-    ran = run([_program(), "backup", "--quiet", *_CONNECTIONS, *options, str(agent.folder)], environment=environment)
+    run([restic_program(), "init"], environment=environment)
+    ran = run(
+        [restic_program(), "backup", "--quiet", *_CONNECTIONS, *options, str(agent.folder)], environment=environment
+    )
     return {"copy_s": ran.seconds, "copy_cpu_s": ran.cpu_s, "copy_mb": ran.peak_mb}
 
 
 def _restic_restore(rig: Rig, agent: Agent, environment: Mapping[str, str]) -> Figures:
     into = Path(tempfile.mkdtemp(prefix=_RESTORED, dir=rig.base))
-    command = [_program(), "restore", "latest", "--quiet", *_RESTORE_OPTIONS, "--target", str(into)]
+    command = [restic_program(), "restore", "latest", "--quiet", *RESTORE_OPTIONS, "--target", str(into)]
     return _restore(rig, command, environment, into, agent.folder)
 
 

@@ -38,7 +38,7 @@ _ON_STORE = """\
 repo1-type=s3
 repo1-path=/pgbackrest
 repo1-s3-bucket={bucket}
-repo1-s3-endpoint=localhost
+repo1-s3-endpoint={host}
 repo1-s3-region=us-east-1
 repo1-s3-uri-style=path
 repo1-s3-key={key}
@@ -104,11 +104,13 @@ def _install_newest() -> Path:
 class Repository:
     """A repository on the store. The store must be empty before `begin`.
 
-    ``local``: the repository is a folder instead.
+    ``local``: the repository is a folder instead. ``host``: the address at which the store is reached.
     """
 
-    def __init__(self, rig: Rig, program: str, *, encrypted: bool, local: bool = False) -> None:
-        self._rig, self._program, self._local = rig, program, local
+    def __init__(
+        self, rig: Rig, program: str, *, encrypted: bool, local: bool = False, host: str = "localhost"
+    ) -> None:
+        self._rig, self._program, self._local, self._host = rig, program, local, host
         self.encrypted = encrypted
         self._folder = rig.base / f"pgbackrest{'-aes' * encrypted}{'-local' * local}"
         self._config = self._folder / "pgbackrest.conf"
@@ -143,6 +145,7 @@ class Repository:
             raise ValueError("pgBackRest requires a store with TLS")
         return _ON_STORE.format(
             bucket=BUCKET,
+            host=self._host,
             key=rig.home.secret(f"{STORE}.key"),
             secret=rig.home.secret(f"{STORE}.secret"),
             port=rig.address(STORE).rpartition(":")[2],

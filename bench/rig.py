@@ -56,6 +56,7 @@ class Rig:
     """A context manager that stops all processes and removes all data at the end.
 
     ``secure``: the stores that use TLS, with a certificate of a temporary authority. The others use plain HTTP.
+    ``also_at``: further addresses in that certificate.
     """
 
     def __init__(
@@ -64,6 +65,7 @@ class Rig:
         *,
         major: int = 18,
         secure: tuple[str, ...] = (),
+        also_at: tuple[str, ...] = (),
         settings: Mapping[str, str] | None = None,
     ) -> None:
         # If this process runs as root, PostgreSQL runs as another user, who needs access to the folder.
@@ -74,7 +76,7 @@ class Rig:
         self.tls: Certificate | None = None
         self._secure = secure
         if secure:
-            self.tls = make_certificate(self.base / "tls")
+            self.tls = make_certificate(self.base / "tls", *also_at)
             for name in secure:
                 self._use_tls(name, self.tls.authority)
         self.config = self.home.config

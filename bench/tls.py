@@ -23,13 +23,14 @@ class Certificate:
     key: Path
 
 
-def make_certificate(folder: Path) -> Certificate:
-    """Create a certificate for ``localhost`` and 127.0.0.1, valid for one day, in the new ``folder``."""
+def make_certificate(folder: Path, *addresses: str) -> Certificate:
+    """Create a certificate for ``localhost``, 127.0.0.1 and ``addresses``, valid for one day, in the new ``folder``."""
     folder.mkdir(mode=0o755)
     authority_key, server_key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     issuer = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "the benchmark's own authority")])
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "localhost")])
-    names: list[x509.GeneralName] = [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
+    names: list[x509.GeneralName] = [x509.DNSName("localhost")]
+    names += [x509.IPAddress(ipaddress.ip_address(each)) for each in ("127.0.0.1", *addresses)]
 
     def signed(name: x509.Name, key: ec.EllipticCurvePrivateKey, *, ca: bool) -> bytes:
         now = datetime.now(UTC)

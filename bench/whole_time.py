@@ -1,0 +1,276 @@
+"""`python -m bench.whole_time`: the time from an empty machine until people work, protected. Needs root and `tc`.
+
+PostgreSQL 15 has a database (backrest_data.py), and the application a third as much in files that do not compress.
+Threefold protects both. pgBackRest backs up the database and archives its WAL, and restic backs up the files. Then 2 %
+of the rows change, and the machine is lost with all its folders. One of Threefold's three stores no longer answers.
+The peers have one store, which survives.
+
+Each recovers over the same line, with TLS. The line has no delay, and is fast only while the stores are filled. The
+programs are already installed, and the peers already have their configuration. whole_time_peers.py has their steps.
+
+Threefold's time ends when a save with a new file has returned from two stores. It is compared with the estimate that
+`threefold status` gave before the disaster, without a drill. The timeline of its recovery goes to stderr.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import shutil
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final
+
+import psutil
+import psycopg
+from tests.support.line import Line, missing_requirement, office_line
+
+from bench import backrest_data, pgbackrest
+from bench.backrest_data import DATABASE
+from bench.child import run
+from bench.files_agent import SET, Agent
+from bench.machine import machine
+from bench.rig import STORES, Rig
+from bench.timeline import Timeline
+from bench.whole_time_peers import Peers, WayBack
+from threefold.host.init.create import BUCKET, free_ports
+from threefold.kernel.errors import NotFound
+from threefold.postgres.server.process import Server
+from threefold.settings.home import REPLICATION_USER, SUPERUSER
+
+QUICK_MB: Final = 30
+_PASSPHRASE: Final = "a passphrase only for a benchmark"
+_LOST_STORE: Final = "S3"
+_PRIMARY: Final = {"archive_mode": "on", "shared_buffers": "128MB"}
+_FILES_SHARE: Final = 1 / 3
+_FILE_BYTES: Final = 100_000  # on average
+_FILLING_MBIT: Final = 10_000
+_MAX_WAIT_S: Final = 3600.0
+_STATE: Final = "SELECT sum(abalance), (SELECT sum(hashtext(subject)) FROM interactions) FROM pgbench_accounts"
+_WAITED_FOR: Final = "SELECT count(*) FROM pg_stat_replication WHERE sync_state IN ('sync', 'quorum')"
+_COLUMNS: Final = (
+    *("database, files", "recovered by", "database and files back, s", "people work, protected, s"),
+    *("of that after the replay, s", "estimate, s", "measured to estimate"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class WholeTimes:
+    """What was measured for one size. ``estimate`` is the field `recovery_estimate` of the last status."""
+
+    ours: WayBack
+    theirs: WayBack
+    peers: str
+    estimate: dict[str, Any]
+
+    def rows(self) -> Iterator[str]:
+        """Yield the lines of the table."""
+        sizes, estimated_s = self.estimate["sizes"], self.estimate["seconds"]["total"]
+        data = f"{sizes['snapshot_bytes'] / 1e9:.2f} GB, {sizes['file_bytes'] / 1e9:.2f} GB"
+        compared = f"{estimated_s:.0f} | {self.ours.protected_s / estimated_s:.2f}"
+        for name, way, last in (("Threefold", self.ours, compared), ("pgBackRest and restic", self.theirs, "|")):
+            times = (way.restored_s, way.protected_s, way.protected_s - way.replayed_s)
+            yield f"| {data} | {name} | {' | '.join(f'{each:.1f}' for each in times)} | {last} |"
+
+
+class _Office:
+    """The machine of the application, with Threefold's folder, and its line to the rig's stores."""
+
+    def __init__(self, rig: Rig, line: Line, files: Path) -> None:
+        self._rig, self._line, self._files = rig, line, files
+        self._folder, self._recovered = rig.base / "dr", rig.base / "recovered"
+        self._config = ("--config", str(self._folder / "threefold.toml"))
+        self._password = rig.home.secret("postgres.password")
+        self._dsn = f"postgresql://{SUPERUSER}@127.0.0.1:{rig.home.primary_port}/{DATABASE}"
+        self._variables = {
+            "PGPASSWORD": self._password,
+            "THREEFOLD_PASSPHRASE": _PASSPHRASE,
+            "THREEFOLD_CONSOLE__LISTEN": f"127.0.0.1:{free_ports(1)[0]}",
+            "TZ": f"Etc/GMT{time.gmtime().tm_hour - 14:+d}",  # an afternoon, when no job is due
+        }
+        for name in STORES:
+            self._variables[f"{name}_KEY"] = rig.home.secret(f"{name}.key")
+            self._variables[f"{name}_SECRET"] = rig.home.secret(f"{name}.secret")
+
+    def init(self) -> None:
+        """Write Threefold's folder. This measures the line."""
+        self._rig.sql(f"DROP ROLE {REPLICATION_USER}")  # `up --admin` creates it, with this folder's password
+        protected = ("--database", self._dsn, "--files", f"{SET}={self._files}")
+        self._threefold("init", str(self._folder), *protected, *self._store_options(*STORES))
+
+    def protect(self) -> None:
+        """Start `threefold up`, and wait until it says that it runs."""
+        log = self._rig.base / "up.log"
+        log.unlink(missing_ok=True)
+        command = self._rig.threefold("up", str(self._folder), "--admin", SUPERUSER)
+        self._rig.start("up", *command, environment=self._variables)
+        self._rig.until(lambda: "Threefold is running" in log.read_text(), "`threefold up`", _MAX_WAIT_S)
+
+    def save(self) -> None:
+        """Save a file and commit, as the application does. Raises RuntimeError unless that waits for the stores."""
+        (self._files / f"saved-{time.time_ns()}").write_bytes(os.urandom(_FILE_BYTES))
+        self._sql("INSERT INTO pgbench_history (mtime) VALUES (now())")
+        if self._sql(_WAITED_FOR) != [(2,)]:
+            raise RuntimeError("commits do not wait for the DRaaS server and the files agent")
+
+    def estimate(self) -> dict[str, Any]:
+        """Wait until all is stored, and return the estimate of `threefold status`."""
+        count = sum(each.is_file() for each in self._files.rglob("*"))
+        status: dict[str, Any] = {}
+
+        def is_stored() -> bool:
+            with suppress(RuntimeError):  # the exit code of another state
+                status.update(json.loads(self._threefold("status", "--json", *self._config).splitlines()[-1]))
+            # The agent's beacon may not count the last save yet.
+            return (status.get("recovery_estimate") or {}).get("sizes", {}).get("files", 0) >= count - 1
+
+        self._rig.until(is_stored, "the first copy of the files", _MAX_WAIT_S)
+        return dict(status["recovery_estimate"])
+
+    def content(self) -> tuple[object, dict[Path, str]]:
+        """Return sums over the tables, and the checksum of each file."""
+        files = filter(Path.is_file, self._files.rglob("*"))
+        return self._sql(_STATE), {each: sha256(each.read_bytes()).hexdigest() for each in files}
+
+    def destroy(self) -> None:
+        """End all processes of the machine at once, and delete its folders."""
+        self.close()
+        for folder in (self._rig.home.primary, self._folder, self._files):
+            shutil.rmtree(folder, ignore_errors=True)
+        os.sync()
+
+    def close(self) -> None:
+        """End `threefold up` with its servers, and PostgreSQL."""
+        if "up" in self._rig.processes:
+            with suppress(psutil.NoSuchProcess):
+                up = psutil.Process(self._rig.processes["up"].pid)
+                up.suspend()  # it would start its servers again
+                for each in (*up.children(recursive=True), up):
+                    with suppress(psutil.NoSuchProcess):
+                        each.kill()
+            self._rig.stop("up", hard=True)
+        for folder in (self._rig.home.primary, self._recovered):
+            asyncio.run(Server(self._rig.binaries, folder, self._rig.home.primary_port).stop("immediate"))
+
+    def recover(self) -> WayBack:
+        """Bring the database, the files and the protection back, from two stores."""
+        self._line.set_silent(self._port_of(_LOST_STORE))
+        began, replayed, timeline = time.monotonic(), [], Timeline()
+
+        def on_line(line: str) -> None:
+            timeline.add_line(line)
+            if json.loads(line).get("step") == "replay":
+                replayed.append(time.monotonic() - began)
+
+        left = self._store_options(*(name for name in STORES if name != _LOST_STORE))
+        self._threefold("init", str(self._folder), "--from-stores", *left)
+        start = ("--start", "--port", str(self._rig.home.primary_port), "--production", "--no-service")
+        command = self._rig.threefold("recover", "--into", str(self._recovered), *start, "--json", *self._config)
+        run(command, environment=self._variables, on_line=on_line)
+        restored_s = time.monotonic() - began
+        print(f"{timeline.table()}\n", file=sys.stderr)
+        self.protect()
+        self.save()
+        return WayBack(replayed[-1], restored_s, time.monotonic() - began)
+
+    def _store_options(self, *names: str) -> list[str]:
+        assert self._rig.tls is not None
+        query = f"at_site=false&ca_file={self._rig.tls.authority}&endpoint=https://{self._line.address}"
+        return [f"--store=s3://{BUCKET}/office?{query}:{self._port_of(name)}" for name in names]
+
+    def _port_of(self, store: str) -> int:
+        return int(self._rig.address(store).rpartition(":")[2])
+
+    def _threefold(self, *arguments: str) -> str:
+        return run(self._rig.threefold(*arguments), environment=self._variables).out
+
+    def _sql(self, statement: str) -> list[tuple[Any, ...]]:
+        with psycopg.connect(self._dsn, password=self._password, autocommit=True) as session:
+            result = session.execute(statement.encode())
+            return result.fetchall() if result.description else []
+
+
+@contextmanager
+def _throttled(line: Line, down_mbit: float, up_mbit: float) -> Iterator[None]:
+    line.down.shape(down_mbit)
+    line.up.shape(up_mbit)
+    yield
+    for direction in (line.down, line.up):
+        direction.shape(_FILLING_MBIT)
+
+
+def measure(megabytes: int, down_mbit: float = 100, up_mbit: float = 20, folder: Path | None = None) -> WholeTimes:
+    """Protect a database of this size, lose it, and recover it in both ways.
+
+    Raises NotFound if a peer is missing, and RuntimeError if a step fails or the recovered data differs.
+    """
+    with (
+        office_line() as line,
+        Rig(folder, major=pgbackrest.MAJOR, secure=STORES, also_at=(line.address,), settings=_PRIMARY) as rig,
+    ):
+        files = Agent(rig)
+        peers = Peers(rig, line.address, files.folder)
+        with backrest_data.without_wal(rig):
+            backrest_data.fill(rig, megabytes)
+        file_bytes = megabytes * 1e6 * _FILES_SHARE
+        files.fill(round(file_bytes / _FILE_BYTES), file_bytes)
+        with closing(_Office(rig, line, files.folder)) as office:
+            with _throttled(line, down_mbit, up_mbit):
+                office.init()
+            estimate = _protect_and_work(rig, office, peers)
+            rows, saved = office.content()
+            ways = []
+            for recover in (peers.recover, office.recover):
+                office.destroy()
+                with _throttled(line, down_mbit, up_mbit):
+                    ways.append(recover())
+                recovered_rows, recovered = office.content()
+                if recovered_rows != rows or not saved.items() <= recovered.items():
+                    raise RuntimeError(f"the rows or the files differ after {recover.__qualname__}")
+        return WholeTimes(ours=ways[1], theirs=ways[0], peers=peers.described(), estimate=estimate)
+
+
+def _protect_and_work(rig: Rig, office: _Office, peers: Peers) -> dict[str, Any]:
+    """Take the first copies, change some rows, and return the estimate once both tools have everything."""
+    office.protect()
+    peers.back_up_database()
+    backrest_data.update_adjacent_rows(rig, 0)
+    backrest_data.update_scattered_rows(rig)
+    office.save()
+    peers.back_up_the_rest()
+    return office.estimate()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.whole_time", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument("--megabytes", type=int, nargs="+", default=[300, 3000], help="the sizes of the database")
+    parser.add_argument("--quick", action="store_true", help=f"only a database of {QUICK_MB} MB")
+    parser.add_argument("--down", type=float, default=100, metavar="MBIT", help="the rate from the stores")
+    parser.add_argument("--up", type=float, default=20, metavar="MBIT", help="the rate to the stores")
+    parser.add_argument("--dir", type=Path, help="where all data is kept")
+    options = parser.parse_args()
+    if reason := missing_requirement():
+        parser.error(reason)
+    print(machine())
+    print(f"| {' | '.join(_COLUMNS)} |\n|---|---|" + "--:|" * (len(_COLUMNS) - 2), flush=True)
+    for megabytes in [QUICK_MB] if options.quick else options.megabytes:
+        try:
+            found = measure(megabytes, options.down, options.up, options.dir)
+        except (NotFound, RuntimeError) as error:
+            sys.exit(str(error))
+        print(*found.rows(), sep="\n", flush=True)
+        print(f"... the estimate: {json.dumps(found.estimate)}", file=sys.stderr)
+    print(f"\n{found.peers}")
+
+
+if __name__ == "__main__":
+    main()
