@@ -14,9 +14,11 @@ from threefold.cli.shared.output import Output
 from threefold.cli.up.foreground import UpTerminal
 from threefold.host.up import existing_steps
 from threefold.host.up.existing_steps import ExistingPrimarySteps
+from threefold.host.up.first_snapshot import SnapshotSituation
 from threefold.host.up.flow import UpRequest
 from threefold.kernel import local_files
 from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.recover.plan.stored_base import StoredBase
 
 
 def _stack(answers: dict[str, Any]) -> Any:
@@ -55,32 +57,26 @@ async def test_two_stores_continue_a_log_also_if_the_status_runs_out_of_time(
         await ExistingPrimarySteps(home, UpRequest(), UpTerminal(Output()), None)._check(_stack(answers), refuse=True)
 
 
-def _listed(*timelines: int) -> dict[str, Any]:
-    return {"log": {"timeline": 2}, "snapshots": [{"timeline": each, "unusable": None} for each in timelines]}
-
-
-@pytest.mark.parametrize("leader", [None, {"timeline": 1}])
 @pytest.mark.parametrize(
-    ("listed", "outcome"),
+    ("found", "outcome"),
     [
-        (NotFound("no log and no snapshot"), "done"),
-        (_listed(), "done"),
-        (_listed(1), "done"),
-        (_listed(1, 2), None),
+        (SnapshotSituation(StoredBase.MISSING, is_first=True), "done"),
+        (SnapshotSituation(StoredBase.MISSING), "done"),
+        (SnapshotSituation(StoredBase.INHERITED), None),
+        (SnapshotSituation(StoredBase.CURRENT), None),
         (Unavailable("silent"), "failed"),
     ],
 )
-async def test_the_first_snapshot_is_not_skipped_because_the_status_runs_out_of_time(
-    monkeypatch: pytest.MonkeyPatch, tmp_path, listed: Any, outcome: str | None, leader: Any
+async def test_a_snapshot_is_skipped_only_if_the_stores_show_a_base(
+    monkeypatch: pytest.MonkeyPatch, tmp_path, found: Any, outcome: str | None
 ) -> None:
-    late = {"leader": leader, "log": None, "snapshots": [], "trouble": "too few stores answer"}
     monkeypatch.setattr(existing_steps, "configured_primary", lambda _: AsyncMock())
-    stack, schedule = _stack({"status": late, "list": listed, "snapshot": {}}), Mock()
-    await ExistingPrimarySteps(Mock(folder=tmp_path), UpRequest(), UpTerminal(Output()), None).take_first_snapshot(
-        stack, schedule
-    )
+    monkeypatch.setattr(existing_steps, "read_situation", AsyncMock(side_effect=[found]))
+    monkeypatch.setattr(existing_steps, "take_snapshot", take := AsyncMock())
+    steps, schedule = ExistingPrimarySteps(Mock(folder=tmp_path), UpRequest(), UpTerminal(Output()), None), Mock()
+    await steps.take_first_snapshot(_stack({}), schedule)
     assert [name for name, *_ in schedule.method_calls] == [outcome] * bool(outcome)
-    assert ("snapshot" in stack.verbs) == (outcome == "done")
+    assert take.called == (outcome == "done")
 
 
 async def test_a_refused_renewal_of_the_password_is_explained(monkeypatch, tmp_path, capsys) -> None:

@@ -90,7 +90,7 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
                 check_invariant(await recovered.sql("TABLE attachments") == [("offer.pdf",)], "a row is lost")
                 check_invariant((uploads / "offer.pdf").read_text() == "offer", "a file is lost")
                 assert "each confirmed change is on two of three stores" in up.output
-                assert "taking a snapshot" in up.output
+                assert "the protection continues from the stored snapshot" in up.output
                 assert "--new-store S1" in up.output
             assert "Commits now wait for threefold, threefold_files" in up.output
 

@@ -20,7 +20,7 @@ from threefold.health.checks.settings_file import SettingsFile
 from threefold.health.monitor.leader_checks import leader_checks
 from threefold.health.monitor.monitor_wiring import Monitors
 from threefold.host.init.known_systems import note_in_use
-from threefold.host.serving.extra_snapshots import DatabaseHealer, LogBound, SnapshotAccess
+from threefold.host.serving.extra_snapshots import DatabaseHealer, LogBound, RecoveryFollower, SnapshotAccess
 from threefold.host.serving.guard_upkeep import GuardUpkeep, report_replaced
 from threefold.host.serving.settings_keeper import SettingsKeeper
 from threefold.kernel.clock import SystemClock
@@ -113,7 +113,7 @@ def snapshot_command(config: Path, source: str = "primary") -> tuple[str, ...]:
 
 
 def _snapshot_tasks(parts: Components, feed: LeaderFeed, config: Path, turn: asyncio.Lock) -> dict[str, StartTask]:
-    """Create the tasks that take a snapshot after a loss, and for [snapshot] max_replay. They may read a standby."""
+    """Create the tasks that take a snapshot after a loss or a recovery, and for max_replay. They may read a standby."""
 
     async def measured_rates() -> Rates:
         history = await StoredReports(parts.stores, parts.keyring, parts.clock).history()
@@ -121,6 +121,7 @@ def _snapshot_tasks(parts: Components, feed: LeaderFeed, config: Path, turn: asy
 
     access = SnapshotAccess(parts, snapshot_command(config, "auto"), measured_rates)
     tasks: dict[str, StartTask] = {"the replacement of lost data": DatabaseHealer(feed, access, turn).run}
+    tasks["the snapshot after a recovery"] = RecoveryFollower(feed, access, turn).run
     if (limit_s := parts.settings.snapshot.max_replay_s) is not None:
         tasks["the bound on the log"] = LogBound(limit_s, feed, access, turn, parts.clock, log_event).run
     return tasks

@@ -8,6 +8,9 @@ so an idle system sends no request. recover/estimate/current_estimate.py has the
 `DatabaseHealer` takes one when the stores have lost data of the newest snapshot. The command sends what the stores
 lack, and then records that the database can be recovered again.
 
+`RecoveryFollower` takes the first one of a recovered database, whose protection has continued from an earlier snapshot
+(recover/plan/stored_base.py). The stores show that it is due, so it also follows a restart or a reboot.
+
 `threefold snapshot` runs as a child process at low priority, so that it does not delay commits.
 """
 
@@ -31,6 +34,8 @@ from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report, log_event
 from threefold.protect.components import Components, active_site_reader
 from threefold.protect.leader.snapshot_process import run_at_low_priority, snapshot_is_running
+from threefold.protect.production.stored_chain import StoredChain
+from threefold.protect.production.succession import SuccessionCause
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.lost_data import DATABASE, read_integrity
@@ -46,6 +51,7 @@ from threefold.recover.estimate.current_estimate import (
 )
 from threefold.recover.estimate.estimate import Rates
 from threefold.recover.plan.replay_plan import segment_begin
+from threefold.recover.plan.stored_base import has_own_snapshot
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary
 
@@ -61,6 +67,9 @@ _REFRESH_BYTES: Final = 16 * 2**20  # a log that has grown less counts as idle
 _LEADER_POLL_S: Final = 2.0  # of the leader's status in memory
 _MIN_PAUSE_S: Final = 300.0  # after a snapshot that has not healed the loss
 _MAX_PAUSE_S: Final = 86_400.0  # some losses no snapshot heals, such as an unreadable log
+
+_AFTER_RECOVERY_S: Final = 60.0  # the services take over first, and people's first requests have the machine
+_MAX_RETRY_S: Final = 3600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +124,12 @@ class _NextLook:
         return refreshes or (leader.settled >= self.position and now >= self.not_before)
 
 
+def _streaming_leader(feed: LeaderFeed, clock: Clock) -> LeaderStatus | None:
+    """Return this process's status if it leads and streams. A new part of the log gets a snapshot of its own."""
+    status = feed.status if feed.leads(clock.monotonic()) else None
+    return status if status and status.state == "streaming" and not status.snapshot_pending else None
+
+
 class LogBound:
     """The task of one system. The systems of a process share ``turn``, so they take one snapshot at a time."""
 
@@ -141,7 +156,7 @@ class LogBound:
         await after_starts(self._clock)
         while True:
             await self._clock.sleep(min(self._max_replay_s, _MAX_POLL_S))
-            leader, now = self._leader(), self._clock.now()
+            leader, now = _streaming_leader(self._feed, self._clock), self._clock.now()
             if leader is None:
                 continue
             if self._next is None or self._next.log != (leader.part, leader.timeline):
@@ -150,14 +165,9 @@ class LogBound:
                 async with self._turn:
                     await self._look()
 
-    def _leader(self) -> LeaderStatus | None:
-        """Return this process's status if it leads and streams. A new part of the log gets a snapshot of its own."""
-        status = self._feed.status if self._feed.leads(self._clock.monotonic()) else None
-        return status if status and status.state == "streaming" and not status.snapshot_pending else None
-
     async def _look(self) -> None:
         """Read the stores, and take a snapshot or plan the next look."""
-        is_running, leader = await self._access.is_running(), self._leader()
+        is_running, leader = await self._access.is_running(), _streaming_leader(self._feed, self._clock)
         if leader is None:
             return
         if is_running:
@@ -252,3 +262,60 @@ class DatabaseHealer:
         self._not_before = self._parts.clock.monotonic() + self._pause_s
         if not reason:
             self._pause_s = min(2 * self._pause_s, _MAX_PAUSE_S)
+
+
+class RecoveryFollower:
+    """The task of one system. The systems of a process share ``turn``, so they take one snapshot at a time."""
+
+    def __init__(self, feed: LeaderFeed, access: SnapshotAccess, turn: asyncio.Lock) -> None:
+        """Prepare the task without sending a request."""
+        self._feed = feed
+        self._access = access
+        self._turn = turn
+        self._parts = access.parts
+        self._settled = (0, 1)  # the part and the timeline that are known to need no snapshot
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        clock = self._parts.clock
+        await after_starts(clock)
+        pause_s = _AFTER_RECOVERY_S
+        while True:
+            await clock.sleep(pause_s)
+            leader = _streaming_leader(self._feed, clock)
+            if leader is None or (leader.part, leader.timeline) == self._settled:
+                continue
+            async with self._turn:
+                has_failed = await self._attempt(leader)
+            pause_s = min(2 * pause_s, _MAX_RETRY_S) if has_failed else _AFTER_RECOVERY_S
+
+    async def _attempt(self, leader: LeaderStatus) -> bool:
+        """Take the snapshot if it is due and no other one runs. Returns whether it has failed."""
+        if await self._access.is_running():
+            return False
+        try:
+            is_due = await self._is_due(leader)
+        except ThreefoldError:  # the monitoring reports the stores
+            return False
+        if is_due:
+            log_event("taking the first snapshot since the recovery")
+            if reason := await self._access.take():
+                event = "the snapshot failed: a recovery still begins with one from before the last recovery"
+                log_event(event, level="warning", reason=reason, hint="threefold snapshot")
+                return True
+            log_event("snapshot taken after the recovery")
+        self._settled = leader.part, leader.timeline
+        return False
+
+    async def _is_due(self, leader: LeaderStatus) -> bool:
+        """Decide whether a recovery has begun the leader's timeline, and that has no snapshot. Raises ThreefoldError.
+
+        The timeline of a promoted replica waits for the regular snapshot.
+        """
+        parts = self._parts
+        chain = await StoredChain(parts.stores, parts.keyring, parts.clock).read()
+        replacing = (each for each in chain if each.cause in {SuccessionCause.RECOVERY, SuccessionCause.TAKE_OVER})
+        if not any((each.system, each.timeline) == (leader.system_identifier, leader.timeline) for each in replacing):
+            return False
+        summaries = (await Vault(parts.stores, parts.keyring, parts.clock).catalogue()).summaries
+        return bool(summaries) and not has_own_snapshot(summaries, leader.part, leader.timeline)

@@ -35,13 +35,13 @@ from threefold.host.postgres_setup.existing_primary import (
 )
 from threefold.host.postgres_setup.primary_steps import Rights, role_statements, setting_statements, wait_settings
 from threefold.host.systemd.folder_services import user_for
+from threefold.host.up.first_snapshot import read_situation, take_snapshot
 from threefold.host.up.flow import (
     UpDialogue,
     UpRequest,
     keep_children,
     measure,
     renew_sheet,
-    snapshots_and_timeline,
 )
 from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.production_check import ProductionCheck
@@ -61,6 +61,7 @@ from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.recover.before.lone_store import lone_store_refusal
 from threefold.recover.folder.running_mark import is_present
+from threefold.recover.plan.stored_base import StoredBase
 from threefold.settings.home import Home, admin_option
 from threefold.storage.server.server_process import create_bucket
 
@@ -353,13 +354,16 @@ class ExistingPrimarySteps:
         await keep_children(stack, self._request, self._dialogue)
 
     async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
-        """Take a snapshot unless this timeline has one: a recovery then need not replay an earlier timeline."""
+        """Take a snapshot unless the stores have one that leads to the primary."""
         try:
-            snapshots, timeline = await snapshots_and_timeline(stack)
-            if any(not each["unusable"] and each["timeline"] == timeline for each in snapshots):
+            situation = await read_situation(self._home, self.primary.dsn)
+            if situation.base is StoredBase.ONE_COPY:
+                await self._last_step()  # people can work from here on
+            if situation.note:
+                self._reports.note(situation.note)
+            if situation.base.protects:
                 return
-            self._reports.note(f"taking {'a' if snapshots else 'the first'} snapshot")
-            await stack.run("snapshot")
+            await take_snapshot(stack, self.primary.dsn, situation, self._reports.note)
             if schedule:
                 schedule.done("snapshot")
         except ThreefoldError as error:

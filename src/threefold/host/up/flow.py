@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
@@ -30,7 +29,7 @@ from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import NotFound, ThreefoldError
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import CRM_INSTALL_HINT
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.process.planned import SetUpMark
@@ -175,17 +174,6 @@ def guard_duty(home: Home) -> GuardDuty | None:
         settings.folder / local_files.FROM_STORES,
         partial(has_guard_service, home.folder),
     )
-
-
-async def snapshots_and_timeline(stack: Stack) -> tuple[list[dict[str, Any]], int | None]:
-    """List the snapshots, and find the current timeline. `list` waits for stores that are too slow for `status`."""
-    status = await stack.run("status")
-    if status["trouble"]:
-        with suppress(NotFound):  # neither a log nor a snapshot
-            status |= await stack.run("list")
-    # A beacon can be outdated, and the log can lack its first entry on a new timeline.
-    timelines = [each["timeline"] for each in (status["leader"], status["log"]) if each]
-    return status["snapshots"], max(timelines, default=None)
 
 
 async def _begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> None:

@@ -25,13 +25,13 @@ from threefold.health.status.system_status import SystemStatus
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.notify import notify_ready
+from threefold.host.up.first_snapshot import SnapshotSituation, read_situation, take_snapshot
 from threefold.host.up.flow import (
     UpDialogue,
     UpRequest,
     keep_children,
     measure,
     renew_sheet,
-    snapshots_and_timeline,
     start_agents,
 )
 from threefold.host.up.job_schedule import Schedule
@@ -39,13 +39,14 @@ from threefold.host.up.lifetime import STOPPED_HINT
 from threefold.host.up.local_primary import PrimaryPlace, places_of
 from threefold.host.up.lost_primary import FolderContents, check_primary_folder
 from threefold.host.up.production_check import ProductionCheck
-from threefold.host.up.restarts import RestartCallbacks, report
+from threefold.host.up.restarts import RestartCallbacks, report, with_hint
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import up_is_service
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.notes import Detail
 from threefold.protect.components import primary_of
+from threefold.recover.plan.stored_base import StoredBase
 
 _POLL_S: Final = 0.5
 
@@ -115,10 +116,21 @@ class OwnPrimarySteps:
             await stack.primary.make_synchronous()
 
     async def take_first_snapshot(self, stack: Stack, schedule: Schedule | None) -> None:
-        snapshots, _ = await snapshots_and_timeline(stack)
-        if not snapshots:
-            self._reports.note("taking the first snapshot")
-            await stack.run("snapshot")
+        """Take a snapshot if the stores have none. Only after `--recover` does the CRM wait for a later one."""
+        dsn = stack.primary.conninfo()
+        try:
+            situation = await read_situation(stack.home, dsn)
+        except ThreefoldError as error:  # the nightly snapshot follows
+            self._reports.warn(with_hint(error))
+            return
+        if not (situation.is_first or self._request.recover):
+            return
+        if situation.base is StoredBase.ONE_COPY:  # the CRM need not wait
+            situation = SnapshotSituation(StoredBase.INHERITED)
+        if situation.note:
+            self._reports.note(situation.note)
+        if not situation.base.protects:
+            await take_snapshot(stack, dsn, situation, self._reports.note)
             if schedule:
                 schedule.done("snapshot")
 
