@@ -62,8 +62,8 @@ _HEADINGS: Final = {
 }
 _VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}
 _VERBS_OF_THE_CRM: Final = frozenset({"crm", "demo"})
-# The verbs that must not take hidden objects for missing ones.
-_READERS_OF_COPIES: Final = frozenset({"recover", "list", "verify", "eject"})
+# The verbs that must not take hidden objects for missing ones. `recover` looks for them itself.
+_READERS_OF_COPIES: Final = frozenset({"list", "verify", "eject"})
 # The verbs that have subcommands, with their help.
 _GROUPS: Final = {
     "files": "Protect, list and restore the application's files.",
@@ -159,7 +159,9 @@ def _callback(options: type[Options], verb: str, subcommand: str = "") -> Callab
                 refuse_past(config)
         function = _import_work(options.work)
         if options.work.split(".")[2] in _READERS_OF_COPIES and iscoroutinefunction(function):
-            function = partial(_import_work("threefold.cli.store.hidden_objects:watching_for_an_attack"), function)
+            function = partial(
+                _import_work("threefold.cli.shared.hidden_objects:watching_for_an_attack"), partial(function, given)
+            )
         if isinstance(work := function(given), Coroutine):
             from threefold.cli.shared.common import execute  # noqa: PLC0415 - the help does not need it
 

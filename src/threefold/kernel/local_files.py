@@ -48,6 +48,7 @@ SPARE_FILES: Final = ".spare"  # room that lets a process replace a small file o
 SETTING_UP: Final = ".setting-up"  # `up` sets the system up; its time is that of the last progress
 FROM_STORES: Final = "from-stores"  # `init --from-stores` made the folder; the first `up` deletes the mark
 RECOVERED: Final = ".after-recovery"  # `recover` has started a successor; the next `up` deletes the mark
+WHOLE_RECOVERY: Final = ".whole-recovery.json"  # `recover FILE` made the folder; it has what a repeated run needs
 HAD_SERVICES: Final = ".had-services"  # `down --release` removed services, so hints propose `up --service`
 
 RECOVERY_SHEET: Final = "recovery-sheet.html"  # the page to print, with which the system comes back on another machine

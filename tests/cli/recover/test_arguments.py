@@ -51,14 +51,14 @@ async def test_options_that_conflict_about_reuse_are_refused(
     received: dict[str, Any], tmp_path: Path, options: Any
 ) -> None:
     with pytest.raises(BadInput, match="--reuse"):
-        await command.recover(RecoverOptions(into=tmp_path, **options))
+        await command.recover_step(RecoverOptions(into=tmp_path, **options))
 
 
 @pytest.mark.parametrize("other", [{"start": False}, {"production": False}, {"no_files": True}])
 async def test_files_follow_only_a_started_successor(received: dict[str, Any], tmp_path: Path, other: Any) -> None:
     options = {"into": tmp_path, "start": True, "production": True, "files_later": True} | other
     with pytest.raises(BadInput, match="cannot use --files-later"):
-        await command.recover(RecoverOptions(**options))
+        await command.recover_step(RecoverOptions(**options))
 
 
 async def test_a_folder_takes_one_recovery_at_a_time(
@@ -68,20 +68,20 @@ async def test_a_folder_takes_one_recovery_at_a_time(
 
     async def start_another(*_: Any, **__: Any) -> None:
         patch.undo()
-        await command.recover(options)
+        await command.recover_step(options)
 
     with monkeypatch.context() as patch:
         patch.setattr(recovery_steps, "recover_now", start_another)
         with pytest.raises(Refused, match="another recovery"):
-            await command.recover(options)
+            await command.recover_step(options)
     with pytest.raises(NotFound):
-        await command.recover(options)
+        await command.recover_step(options)
 
 
 async def test_given_settings_are_passed_to_the_recovered_server(received: dict[str, Any], tmp_path: Path) -> None:
     """This makes a recovery possible if this machine lacks a library or certificate."""
     with pytest.raises(NotFound):
-        await command.recover(
+        await command.recover_step(
             RecoverOptions(into=tmp_path, start=True, setting=["ssl=off", "shared_preload_libraries="], as_json=True)
         )
     assert received["request"].start.settings == {"ssl": "off", "shared_preload_libraries": ""}
@@ -92,13 +92,13 @@ async def test_invalid_and_unused_settings_are_refused(
     received: dict[str, Any], tmp_path: Path, start: bool, setting: str
 ) -> None:
     with pytest.raises(BadInput):
-        await command.recover(RecoverOptions(into=tmp_path, start=start, setting=[setting]))
+        await command.recover_step(RecoverOptions(into=tmp_path, start=start, setting=[setting]))
     assert received == {}
 
 
 async def test_patronis_method_has_a_private_server_and_no_files(received: dict[str, Any], tmp_path: Path) -> None:
     with pytest.raises(NotFound):
-        await command.recover(RecoverOptions(datadir=tmp_path, setting=["port=1"], as_json=True))
+        await command.recover_step(RecoverOptions(datadir=tmp_path, setting=["port=1"], as_json=True))
     request = received["request"]
     assert (request.into, request.files) == (tmp_path, False)
     assert request.start.listening["listen_addresses"] == ""
@@ -111,7 +111,7 @@ async def test_patronis_method_excludes_another_folder_or_port(
     received: dict[str, Any], tmp_path: Path, other: dict[str, Any]
 ) -> None:
     with pytest.raises(BadInput, match="--datadir excludes"):
-        await command.recover(RecoverOptions(datadir=tmp_path, **other))
+        await command.recover_step(RecoverOptions(datadir=tmp_path, **other))
     assert received == {}
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from threefold.cli.recover import run
+from threefold.cli.recover import recovery_terminal as run
 from threefold.cli.shared.output import Output
 from threefold.host.recovering.files_step import FilesOutcome, sets_that_may_follow
 from threefold.kernel.errors import Damaged

@@ -49,6 +49,15 @@ class DrillRunOptions(KeyOptions, work="run:run"):
             is_eager=True,  # the callback of --config reads it
         ),
     ] = False
+    recovery_file: Annotated[
+        Path | None,
+        typer.Option(
+            help="Rehearse this recovery file: like --from-stores, with the stores and the keys in it.",
+            metavar="FILE",
+            is_eager=True,  # the callback of --config reads it
+            rich_help_panel=_SHEET,
+        ),
+    ] = None
     store: Annotated[
         list[str] | None,
         typer.Option(help="Two or three times: a store, as on the sheet.", metavar="URL", rich_help_panel=_SHEET),

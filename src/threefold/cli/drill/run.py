@@ -42,7 +42,7 @@ _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "ski
 
 async def run(given: DrillRunOptions) -> None:
     keep_large_blocks()
-    if given.from_stores:
+    if given.from_stores or given.recovery_file:
         from threefold.cli.drill.from_sheet import folder_from_stores  # noqa: PLC0415 - only with --from-stores
 
         async with folder_from_stores(given) as (settings, origin):

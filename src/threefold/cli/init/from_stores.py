@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import shlex
+import tempfile
 import textwrap
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass, replace
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import asdict, dataclass, field, replace
 from datetime import datetime
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,14 +23,17 @@ from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.shared.attack_warning import as_of_time, showing_traces
 from threefold.cli.shared.common import ask_opener, execute, opener_from
 from threefold.cli.shared.invocation import use_settings
+from threefold.cli.shared.keep_safe import recovery_file_for
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal_format import moment
 from threefold.health.alerts.channel_kinds import CHANNEL_KEYS
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.dialogue import Dialogue
+from threefold.host.init.from_stores.from_file import OpenedFile, give_secrets, stores_of_file, vouches_for
 from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
+from threefold.host.init.from_stores.newer_stores import NewerStore, newer_stores, with_asked_key, with_known_key
 from threefold.host.init.from_stores.rebuilt_folder import draft_of, write_folder
 from threefold.host.init.from_stores.settings_review import HeldSettings
 from threefold.host.init.from_stores.store_credentials import add_credentials, waits_for_credentials
@@ -36,17 +42,21 @@ from threefold.host.init.from_stores.successor import has_own_database
 from threefold.host.init.from_stores.waiting_settings import OF_THE_PRIMARY, waiting_settings
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import together
+from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.attack.unhide.signs import naming_hidden_system, of_system
 from threefold.recover.before.find_systems import NAME, systems_below
 from threefold.recover.before.lone_store import lone_store_refusal
+from threefold.recover.sheet.file_format import from_text
 from threefold.recover.sheet.reaching_stores import disk_of
-from threefold.recover.sheet.recovery_sheet import later_commands, write_sheet
+from threefold.recover.sheet.recovery_file import record_kept
+from threefold.recover.sheet.recovery_sheet import SHEET, later_commands, write_sheet
 from threefold.settings.master_keys import PASSPHRASE, opener_of_environment
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, credential_warnings, lacks_credentials
 from threefold.settings.sections.desk_section import desk_url
@@ -75,6 +85,9 @@ class FromStoresChoices:
     for_drill: bool = False
     desk: str = ""  # the address of an emergency desk that the user vouches for
     as_of: str | None = None  # as it was typed
+    file: OpenedFile | None = None
+    only: str | None = None  # with a file: the user accepts that only this store is read
+    more_files: Mapping[str, str] = field(default_factory=dict)  # for the new folder, by their names
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +100,7 @@ class Made:
     held: Sequence[HeldSettings]
     accepted: Sequence[HeldSettings]
     owns_primary: bool
+    newer: Sequence[NewerStore] = ()  # those that were not read
 
 
 def init_from_stores(given: InitOptions) -> None:
@@ -96,7 +110,9 @@ def init_from_stores(given: InitOptions) -> None:
         )
     dialogue, output = dialogue_of_process(), given.output
     if given.as_of and os.path.lexists(given.folder / local_files.SETTINGS):
-        _refuse_other_time(given.folder, as_of_time(given.as_of))
+        refuse_other_time(given.folder, as_of_time(given.as_of))
+    if given.recovery_file:
+        refuse_unless_new(given.folder)
     if not given.store and os.path.lexists(given.folder / local_files.SETTINGS):
         _complete_folder(given.folder / local_files.SETTINGS, dialogue, output)
         return
@@ -119,20 +135,72 @@ def init_from_stores(given: InitOptions) -> None:
     opener = opener_from(given.passphrase_file, given.share_file)
     desk = desk_url(given.desk) if given.desk else ""
     request = FromStoresChoices(given.name, opener, given.trust_settings, given.port, desk=desk, as_of=given.as_of)
-    as_of = as_of_time(given.as_of) if given.as_of else None
-    stores = [replace(each, as_of=as_of) for each in given_stores(given.store or [], dialogue)]
+    request = with_file(replace(request, only=given.from_store), given.recovery_file, dialogue)
+    made = rebuild(given.folder.resolve(), given.store or [], request, dialogue, output)
+    commands = _next_commands(made, str(given.folder))
+    facts = _facts(made) | {"sheet": made.settings.path(SHEET), "next_steps": commands}
+    output.report(facts, *_lines(made, commands))
+
+
+def with_file(request: FromStoresChoices, path: Path | None, dialogue: Dialogue) -> FromStoresChoices:
+    """Open the recovery file at ``path``, if there is one, and add it to the request. Raises BadInput, Damaged."""
+    if path is None:
+        return request
+    locked = from_text(text_file.read_text(path), str(path))
+    if request.name not in {None, locked.system}:
+        raise BadInput(f"{path} is not the recovery file of {request.name}", hint="omit --name")
+    for retries in range(_retries(request, dialogue), -1, -1):
+        opener = _opener(request, f"{path} is encrypted, so the passphrase is required")
+        try:
+            content, keyring = locked.unlock(opener)
+            break
+        except WrongOpener as error:
+            if not retries:
+                raise
+            dialogue.say("; ".join(filter(None, (error.message, error.hint))))
+    return replace(request, name=content.system, file=OpenedFile(path, locked.written_at, content, keyring, opener))
+
+
+@asynccontextmanager
+async def reaching_stores(
+    texts: Sequence[str], request: FromStoresChoices, dialogue: Dialogue
+) -> AsyncIterator[list[GivenStore]]:
+    """Yield the stores of ``--store`` and of the request's file, and serve those that are disks. Raises BadInput."""
+    as_of = as_of_time(request.as_of) if request.as_of else None
+    with tempfile.TemporaryDirectory(prefix="threefold-") as scratch:
+        if request.file:
+            stores = stores_of_file(request.file.content, texts, Path(scratch), dialogue)
+        else:
+            stores = given_stores(texts, dialogue)
+        names = [each.name for each in stores]
+        if request.only not in {None, *names}:
+            raise BadInput(f"the recovery file has no store {request.only}", hint=f"it has {together(names)}")
+        stores = [replace(each, as_of=as_of) for each in stores if request.only in {None, each.name}]
+        async with serving_disks(stores, SystemClock()):
+            yield stores
+
+
+def rebuild(folder: Path, texts: Sequence[str], request: FromStoresChoices, dialogue: Dialogue, output: Output) -> Made:
+    """Make the folder, with its sheet and its recovery file. Raises ThreefoldError."""
 
     async def work() -> Made:
-        async with serving_disks(stores, SystemClock()):
-            return await make_folder(given.folder.resolve(), stores, request, dialogue, output)
+        async with reaching_stores(texts, request, dialogue) as stores:
+            return await make_folder(folder, stores, request, dialogue, output)
 
     made = execute(work(), output)
-    sheet = write_sheet(made.settings, made.reading.facts, SystemClock().now())
-    commands = _next_commands(made, str(given.folder))
-    output.report(_facts(made) | {"sheet": sheet, "next_steps": commands}, *_lines(made, commands))
+    config, reading = folder / local_files.SETTINGS, made.reading
+    if request.file and not made.settings.system.as_of:
+        give_secrets(request.file.content, config, reading.settings.tables)
+        made = replace(made, settings=load(config))
+    write_sheet(made.settings, reading.facts, SystemClock().now())
+    if request.file:  # the user keeps this one, so `status` says whether it is outdated
+        record_kept(made.settings, request.file.content, reading.keyring)
+    elif reading.wrapped and not made.settings.system.as_of:
+        recovery_file_for(made.settings, config, output, reading.keyring, reading.wrapped)
+    return made
 
 
-def _refuse_other_time(folder: Path, as_of: datetime | None) -> None:
+def refuse_other_time(folder: Path, as_of: datetime | None) -> None:
     """Raise BadInput unless the existing folder reads the stores as of this time. Its settings may be an attacker's."""
     recorded = load(folder / local_files.SETTINGS).system.as_of
     if (as_of and iso_milliseconds(as_of)) != (recorded and iso_milliseconds(recorded)):
@@ -158,6 +226,32 @@ async def make_folder(
     folder: Path, stores: Sequence[GivenStore], request: FromStoresChoices, dialogue: Dialogue, output: Output
 ) -> Made:
     """Find the system, read it, and write its folder. Raises ThreefoldError."""
+    with tempfile.TemporaryDirectory(prefix="threefold-") as scratch:
+        stores, reading = await _find(stores, request, dialogue, output)
+        stores, reading, newer = await _with_newer(stores, reading, request, Path(scratch), dialogue)
+        members = members_of(stores, reading)
+        reading = await with_last_switch(reading, voters_among(members, reading.membership), SystemClock())
+        reading = replace(reading, warnings=(*reading.warnings, *_left_out(stores, members, reading)))
+        for warning in reading.warnings:
+            output.warn(escape(warning))
+        if not request.for_drill:  # a drill needs two stores in any case, and says so itself
+            _refuse_unread(stores, members, reading, newer, request)
+        draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
+    draft.files.update(request.more_files)
+    offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
+    accepted = _of_desk(offered, draft.tables, request.desk, output)
+    if file := request.file:
+        unchanged = (each for each in offered if vouches_for(file.content, reading.settings.tables, each.paths))
+        accepted += [each for each in unchanged if each not in accepted]
+    accepted += _accepted([each for each in offered if each not in accepted], request, dialogue, output)
+    held = [each for each in draft.held if each not in accepted]
+    return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary, newer)
+
+
+async def _find(
+    stores: Sequence[GivenStore], request: FromStoresChoices, dialogue: Dialogue, output: Output
+) -> tuple[list[GivenStore], StoredSystem]:
+    """Choose the system, look for the traces of an attack, and read it. Returns the stores with their final urls."""
     if request.name is not None and not NAME.fullmatch(request.name):
         raise BadInput(f"invalid --name: {request.name!r}", hint="omit it, and the systems in the stores are listed")
     stores = [await located(each, request.name, SystemClock()) for each in stores]
@@ -171,45 +265,79 @@ async def make_folder(
         reading = await _read(stores, name, request, dialogue)
     for later in await systems_below(roots, name) if request.as_of else ():
         output.warn(escape(f"there is also a later {name}, under {later}; to get its work, use its own recovery sheet"))
-    members = members_of(stores, reading)
-    reading = await with_last_switch(reading, voters_among(members, reading.membership), SystemClock())
+    return stores, reading
+
+
+async def _with_newer(
+    stores: list[GivenStore], reading: StoredSystem, request: FromStoresChoices, scratch: Path, dialogue: Dialogue
+) -> tuple[list[GivenStore], StoredSystem, list[NewerStore]]:
+    """Add the stores that are newer than the sheet or the file, and read the system again with each.
+
+    A person is asked only while fewer than two stores are read. Returns the newer stores that are left, too.
+    """
+    system = reading.settings.system
+    tried: set[str] = set()
+    while True:
+        members = members_of(stores, reading)
+        newer = newer_stores(members, reading)
+        offer = next((each for each in newer if each.argument not in tried), None)
+        if offer is None or request.only:
+            return stores, reading, newer
+        tried.add(offer.argument)
+        found = await with_known_key(offer, stores, system) if request.file else None
+        if found is None and sum(each.answers for each in members) < QUORUM:
+            found = await with_asked_key(offer, system, scratch, dialogue)
+        if found:
+            outdated = [each.given for each in members if each.name == found.name]
+            stores = [each for each in stores if each not in outdated and each.name != found.name]
+            stores.append(replace(found, as_of=stores[0].as_of))
+            reading = await _read(stores, system, request, dialogue, reading.keyring)
+
+
+def _left_out(stores: Sequence[GivenStore], members: Sequence[Member], reading: StoredSystem) -> list[str]:
+    """Name the given stores that do not belong to the system."""
     used = [each.given for each in members]
-    left_out = [
-        f"{each.address} is left out: it is not, or no longer, a store of {name}" for each in stores if each not in used
-    ]
-    reading = replace(reading, warnings=(*reading.warnings, *left_out))
-    for warning in reading.warnings:
-        output.warn(escape(warning))
-    if not request.for_drill:  # a drill needs two stores in any case, and says so itself
-        _refuse_unread(stores, members, reading)
-    draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
-    offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
-    accepted = _of_desk(offered, draft.tables, request.desk, output)
-    accepted += _accepted([each for each in offered if each not in accepted], request, dialogue, output)
-    held = [each for each in draft.held if each not in accepted]
-    return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary)
+    unused = (each for each in stores if each not in used)
+    system = reading.settings.system
+    return [f"{each.address} is left out: it is not, or no longer, a store of {system}" for each in unused]
 
 
 async def _read(
-    stores: Sequence[GivenStore], name: str, request: FromStoresChoices, dialogue: Dialogue
+    stores: Sequence[GivenStore],
+    name: str,
+    request: FromStoresChoices,
+    dialogue: Dialogue,
+    known: Keyring | None = None,
 ) -> StoredSystem:
-    """Ask again for a mistyped passphrase: a new start would also ask for every access key."""
-    is_typed = dialogue.interactive and not (request.opener or opener_of_environment())
-    for _ in range(_RETRIES if is_typed else 0):
+    """Ask again for a mistyped passphrase: a new start would also ask for every access key.
+
+    If the master key is newer than the request's file, the passphrase that has opened the file is tried first.
+    """
+    clock = SystemClock()
+    if file := request.file:
         try:
-            return await read_system(stores, name, lambda: _opener(request, name), SystemClock())
+            return await read_system(stores, name, lambda: file.opener, clock, known or file.keyring)
+        except WrongOpener:
+            dialogue.say("The master key and its passphrase or shares have changed since the file was written.")
+    ask = partial(_opener, request, f"the stores have the system {name}, and its passphrase is required")
+    for _ in range(_retries(request, dialogue)):
+        try:
+            return await read_system(stores, name, ask, clock, known)
         except WrongOpener as error:
             dialogue.say("; ".join(filter(None, (error.message, error.hint))))
-    return await read_system(stores, name, lambda: _opener(request, name), SystemClock())
+    return await read_system(stores, name, ask, clock, known)
 
 
-def _opener(request: FromStoresChoices, system: str) -> Opener:
+def _retries(request: FromStoresChoices, dialogue: Dialogue) -> int:
+    """Return how often a wrong passphrase is asked for again: only one that a person types."""
+    return _RETRIES if dialogue.interactive and not (request.opener or opener_of_environment()) else 0
+
+
+def _opener(request: FromStoresChoices, without: str) -> Opener:
+    """Return the passphrase or the shares. Raises BadInput with the message ``without`` if there are none."""
     opener = request.opener or opener_of_environment() or ask_opener()
     if opener is None:
-        raise BadInput(
-            f"the stores have the system {system}, and its passphrase is required",
-            hint=f"add --passphrase-file FILE, set {PASSPHRASE}, or add --share-file FILE twice",
-        )
+        raise BadInput(without, hint=f"add --passphrase-file FILE, set {PASSPHRASE}, or add --share-file FILE twice")
     return opener
 
 
@@ -238,26 +366,45 @@ def _accepted(
     return accepted
 
 
-def _refuse_unread(stores: Sequence[GivenStore], members: Sequence[Member], reading: StoredSystem) -> None:
+def _refuse_unread(
+    stores: Sequence[GivenStore],
+    members: Sequence[Member],
+    reading: StoredSystem,
+    newer: Sequence[NewerStore],
+    request: FromStoresChoices,
+) -> None:
     """Raise Unavailable if only one store was read although more were given: a typing error must not cost commits."""
-    read = [each.given.address for each in members if each.given and each.answers]
+    read = [each.given for each in members if each.given and each.answers]
     unread = [each.address for each in stores if each.name not in reading.answering]
-    if unread and len(read) < QUORUM:
+    if (unread or (request.file and not request.only)) and len(read) < QUORUM:
         has_host_key = any(each.store.host_key for each in stores if each.name not in reading.answering)
         host_key = (
             "If the server itself shows a new host key, write it after host_key= in --store. " if has_host_key else ""
         )
         question = "whether it keeps, the address" if stores[0].as_of else "the address"
+        lone = read[0]
+        steps = [f"{each.news}: add --store {shlex.quote(each.argument)}" for each in newer]
+        last = f"add --from {lone.name}" if request.file else f"give just {lone.address}"
+        check = f"check {question} and the key of {' and of '.join(unread)}, and repeat the command. " * bool(unread)
+        steps.append(f"{check}{host_key}Only if no second store is left, {last}")
         raise Unavailable(
-            f"only {read[0]} was read, and it may lack the newest settings and the last commits; no folder was made",
-            hint=f"check {question} and the key of {' and of '.join(unread)}, and repeat the command. {host_key}"
-            f"Only if no second store is left, give just {read[0]}",
+            f"only {lone.address} was read, and it may lack the newest settings and the last commits; "
+            "no folder was made",
+            hint="\n".join(steps),
         )
 
 
 def _next_commands(made: Made, folder: str) -> list[str]:
     answering = [each.name for each in made.members if each.answers]
     only = ["--from", *answering] if len(answering) < QUORUM else []
+    if only and made.newer:
+        give = ["threefold", "init", folder, "--from-stores", "--store", made.newer[0].argument]
+        return [f"{shlex.join(give)}   # {made.newer[0].news}", *_commands_with(made, folder, [])]
+    return _commands_with(made, folder, only)
+
+
+def _commands_with(made: Made, folder: str, only: Sequence[str]) -> list[str]:
+    """List the commands that recover and protect. ``only`` has the options that read a single store."""
     commands = later_commands(made.settings, folder, made.reading.facts, *only)
     if not systemd_runs():
         commands = [each.removesuffix(" --service") for each in commands]
@@ -330,9 +477,12 @@ def _lines(made: Made, commands: Sequence[str]) -> Iterator[str]:
 
 def _one_store(made: Made) -> str:
     (name,) = (each.name for each in made.members if each.answers)
+    second = "If a second store is left, make a new folder from both."
+    if made.newer:
+        second = f"Give the key of {made.newer[0].store.name} first; only if that is lost too, recover --from {name}."
     return (
-        f"Only {name} was read, and it may lack the newest settings and the last commits. If a second store is left, "
-        "make a new folder from both. With one store, the recovered database needs a new log to be protected: "
+        f"Only {name} was read, and it may lack the newest settings and the last commits. {second} "
+        "With one store, the recovered database needs a new log to be protected: "
         f"{NEW_LOG_PAGE}"
     )
 

@@ -136,6 +136,21 @@ class InitOptions(Options, work="run:init"):
             rich_help_panel=_LOST,
         ),
     ] = False
+    recovery_file: Annotated[
+        Path | None,
+        typer.Option(
+            help="Like --from-stores, with the stores, their keys and the other secrets in this recovery file. "
+            "`threefold recover FILE` does that and all later steps.",
+            metavar="FILE",
+            rich_help_panel=_LOST,
+        ),
+    ] = None
+    from_store: Annotated[
+        str | None,
+        typer.Option(
+            "--from", help="With --recovery-file: read this store only.", metavar="STORE", rich_help_panel=_LOST
+        ),
+    ] = None
     as_of: Annotated[str | None, typer.Option(help=AS_OF_HELP, metavar="TIME", rich_help_panel=_LOST)] = None
     share_file: Annotated[
         list[Path] | None,

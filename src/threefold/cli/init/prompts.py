@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 import textwrap
+import threading
 from getpass import getpass
 from typing import Final
 
@@ -19,6 +21,9 @@ class TerminalDialogue(Dialogue):
     interactive = True
 
     def ask(self, question: str, *, secret: bool = False) -> str:
+        # An event loop's handler only cancels its task at Ctrl-C, which a blocked read would not notice.
+        is_main = threading.current_thread() is threading.main_thread()
+        handler = signal.signal(signal.SIGINT, signal.default_int_handler) if is_main else None
         try:
             if secret:
                 return getpass(f"{question}: ", sys.stderr)
@@ -27,6 +32,9 @@ class TerminalDialogue(Dialogue):
             return input().strip()
         except EOFError:
             raise KeyboardInterrupt from None
+        finally:
+            if handler is not None:
+                signal.signal(signal.SIGINT, handler)
 
     def say(self, text: str) -> None:
         sys.stderr.write(f"{wrapped(text)}\n")

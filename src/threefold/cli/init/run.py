@@ -33,8 +33,8 @@ def init(given: InitOptions) -> None:
         return
     if given.keys_are_new:
         raise BadInput("--keys-are-new needs --after-attack", hint="add --after-attack OLD_DIR, or omit it")
-    _check_desk_options(given)
-    if given.from_stores:
+    _check_options(given)
+    if given.from_stores or given.recovery_file:
         from threefold.cli.init.from_stores import init_from_stores  # noqa: PLC0415 - only with --from-stores
 
         init_from_stores(given)
@@ -108,8 +108,10 @@ def init(given: InitOptions) -> None:
     output.report(facts, *human)
 
 
-def _check_desk_options(given: InitOptions) -> None:
-    is_new_desk = given.desk is not None and not given.from_stores
+def _check_options(given: InitOptions) -> None:
+    if given.from_store and not given.recovery_file:
+        raise BadInput("--from needs --recovery-file", hint="omit it, and give only that store with --store")
+    is_new_desk = given.desk is not None and not (given.from_stores or given.recovery_file)
     for name in () if is_new_desk else _OF_NEW_DESK:
         if getattr(given, name):
             raise BadInput(f"--{name.replace('_', '-')} is for a new emergency desk", hint="add --desk URL, or omit it")

@@ -1,5 +1,6 @@
 """The verb `threefold recover`. Its steps are in host/recovering.
 
-`options.py` defines the options, and `arguments.py` checks them. `run.py` shows the steps, and `final_report.py`
-assembles the result with the lines of `recovered_files.py` and `protection_steps.py`.
+`options.py` defines the options, and `arguments.py` checks them. `run.py` begins the work. `recovery_terminal.py`
+shows the steps, and `final_report.py` assembles the result with the lines of `recovered_files.py` and
+`protection_steps.py`. With a recovery file, `whole.py` adds the steps before and after, and `plan_view.py` asks.
 """

@@ -27,7 +27,7 @@ def order_of(given: RecoverOptions) -> RecoveryOrder:
     for_patroni = given.datadir is not None
     if given.setting and not (given.start or for_patroni):
         raise BadInput("--set requires --start", hint="add --start")
-    if given.port != _DEFAULT_PORT and not given.start:
+    if given.port not in {None, _DEFAULT_PORT} and not given.start:
         given.output.warn("--port applies only with --start: the folder keeps the old server's port")
     tablespaces = dict(_parse_tablespace(each) for each in given.tablespace or [])
     overrides = dict(_parse_setting(each) for each in given.setting or [])
@@ -66,7 +66,7 @@ def order_of(given: RecoverOptions) -> RecoveryOrder:
         files=files,
         files_later=given.files_later,
         start=given.start,
-        port=given.port,
+        port=_DEFAULT_PORT if given.port is None else given.port,
         overrides=overrides,
         for_patroni=for_patroni,
         no_service=given.no_service,
@@ -94,7 +94,7 @@ def _files_request(given: RecoverOptions, settings: Settings, folder: Path) -> F
 def _folder(given: RecoverOptions) -> Path:
     """Return the database's folder: the one that Patroni or the user names, or else the one in the settings."""
     if given.datadir is not None:
-        if given.into or given.start or given.port != _DEFAULT_PORT:
+        if given.into or given.start or given.port not in {None, _DEFAULT_PORT}:
             raise BadInput("--datadir excludes --into, --start and --port", hint="remove them from Patroni's method")
         return given.datadir
     if given.into:

@@ -14,7 +14,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.recover.protection_steps import managed_steps, protection_steps
-from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps
+from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps, placing_steps
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.terminal import Terminal
 from threefold.host.init.from_stores.successor import has_source, is_recovered
@@ -164,10 +164,12 @@ def successor_line(done: RecoveryResult, *, is_named: bool) -> str:
     return f"Keep the old server off. The new one is not protected yet{how}."
 
 
-def recovery_report(order: RecoveryOrder, outcome: RecoveryOutcome, *, with_details: bool) -> Report:
-    """Return the result of a run, as JSON fields and as text."""
+def recovery_report(
+    order: RecoveryOrder, outcome: RecoveryOutcome, *, with_details: bool, is_protected: bool = False
+) -> Report:
+    """Return the result of a run, as JSON fields and as text. ``is_protected``: the command protects the database."""
     if isinstance(outcome.database, Marker):
-        return _files_report(order, outcome, earlier_run_lines(outcome.database))
+        return _files_report(order, outcome, outcome.database, is_protected=is_protected)
     recovery = outcome.database
     files = outcome.files
     boot = outcome.boot
@@ -180,7 +182,11 @@ def recovery_report(order: RecoveryOrder, outcome: RecoveryOutcome, *, with_deta
         loss = f"The stores were read as they were at {iso_milliseconds(as_of)}, so later work is left out."
         recovery = replace(recovery, verdict=replace(recovery.verdict, loss=loss))
     closed = _why_no_client(recovery, boot, reused=outcome.reused)
-    steps = _next_steps(order, recovery, files, boot, outcome.superuser, is_closed=bool(closed))
+    steps = _server_steps(recovery, boot, is_closed=bool(closed))
+    if is_protected:
+        steps += placing_steps(files, order.settings)
+    else:
+        steps += _protecting_steps(order, recovery, files, boot, outcome.superuser)
     fields = {
         **result_facts(recovery),
         "admits_no_client": closed or None,
@@ -190,6 +196,8 @@ def recovery_report(order: RecoveryOrder, outcome: RecoveryOutcome, *, with_deta
     }
     lines = result_details(recovery) if with_details else []
     lines += _result_lines(order, recovery, files, boot, closed)
+    if not (recovery.connections.isolated or is_protected):
+        lines += ["", successor_line(recovery, is_named=is_recovered(order.settings))]
     lines += map(on_lines, steps)
     return fields, lines
 
@@ -219,8 +227,6 @@ def _result_lines(
     lines += _index_lines(recovery)
     lines += files_lines(files) or [_NO_FILES]
     lines += loss_lines(recovery.verdict)
-    if not recovery.connections.isolated:
-        lines += ["", successor_line(recovery, is_named=is_recovered(order.settings))]
     return lines
 
 
@@ -240,22 +246,22 @@ def _index_lines(recovery: RecoveryResult) -> list[str]:
     return rebuilt + faults
 
 
-def _next_steps(
-    order: RecoveryOrder,
-    recovery: RecoveryResult,
-    files: FilesOutcome,
-    boot: Boot | None,
-    superuser: str,
-    *,
-    is_closed: bool,
-) -> list[str]:
-    """List what the user has to do after the recovery, in order."""
+def _server_steps(recovery: RecoveryResult, boot: Boot | None, *, is_closed: bool) -> list[str]:
+    """List what the user has to do so that the server admits clients, and starts at boot."""
     steps = []
     if is_closed:
         reload = f"kill -HUP $(head -1 {shlex.quote(str(recovery.into / 'postmaster.pid'))})"
         steps.append(f"To admit clients, add a rule for them to pg_hba.conf, and reload:  {escape(reload)}")
     if boot:
         steps += map(escape, boot.steps())
+    return steps
+
+
+def _protecting_steps(
+    order: RecoveryOrder, recovery: RecoveryResult, files: FilesOutcome, boot: Boot | None, superuser: str
+) -> list[str]:
+    """List what the user has to do to protect the recovered database, in order."""
+    steps = []
     if not recovery.connections.isolated:
         steps += _successor_steps(order, recovery, files, superuser)
     steps += managed_steps(recovery, order.settings, as_method=order.for_patroni)
@@ -281,16 +287,23 @@ def _successor_steps(order: RecoveryOrder, recovery: RecoveryResult, files: File
     return protection_steps(order.settings, order.config, files, superuser)
 
 
-def _files_report(order: RecoveryOrder, outcome: RecoveryOutcome, earlier: list[str]) -> Report:
-    """Return the result of a run that has restored only the files. ``earlier`` has the warnings of the earlier run."""
+def _files_report(order: RecoveryOrder, outcome: RecoveryOutcome, marker: Marker, *, is_protected: bool) -> Report:
+    """Return the result of a run that has restored at most the files. ``marker`` is that of the earlier run."""
+    earlier = earlier_run_lines(marker)
     folder = order.folder.absolute()
     files = outcome.files
     boot = outcome.boot
     steps: list[str] = []
     lines = [f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started."]
+    if order.resumes_server:
+        as_of = marker.verdict and marker.verdict.get("as_of")
+        lines = [f"[bold]{folder}[/] contains the database of the earlier run{f', as of {as_of}' if as_of else ''}."]
     if boot:
         steps += map(escape, boot.steps())
-        steps += protection_steps(order.settings, order.config, files, outcome.superuser)
+        if is_protected:
+            steps += placing_steps(files, order.settings)
+        else:
+            steps += protection_steps(order.settings, order.config, files, outcome.superuser)
         lines += _boot_lines(boot)
     lines += files_lines(files)
     lines += earlier

@@ -11,9 +11,17 @@ from threefold.cli.shared.options import (
     Verbose,
 )
 
+_WITH_FILE = "With a recovery file"
+
 
 class RecoverOptions(AsOfOptions, work="run:recover"):
     """Restore the database from the stores, and the application's files for the same moment.
+
+    [bold]After a disaster[/], name your recovery file, as root on a new machine. The command shows its plan, and asks
+    once. It then installs PostgreSQL, recovers the database and the files, protects them again, and starts the
+    services. A file *.recovery in the current folder is found without its name.
+
+    [bold]With settings and --into[/], it only restores the database and the files.
 
     Needs two of the three stores, or one with --from. Nothing in the stores is changed. To continue an interrupted
     recovery, run the same command again. Exit code 1 if the database is recovered, but not all files.
@@ -32,6 +40,8 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
 
     [bold]Examples:[/]
 
+    sudo threefold recover crm.recovery
+
     threefold recover --into /srv/crm --start
 
     threefold recover --to 2026-11-22T10:15:00Z --into /srv/before-the-mistake --start --port 5433
@@ -39,7 +49,43 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
     threefold recover --to 2026-11-22T10:15:00Z --into /srv/crm --reuse --production
     """
 
-    into: Annotated[Path | None, typer.Option(help="A new or empty folder for the database.", metavar="DIR")] = None
+    recovery_file: Annotated[
+        Path | None,
+        typer.Argument(
+            help="The recovery file, which `threefold init` or `threefold keys sheet` has written.",
+            metavar="[FILE]",
+            show_default=False,
+            is_eager=True,  # the callback of --config reads it
+        ),
+    ] = None
+    yes: Annotated[
+        bool, typer.Option("--yes", help="Agree to the plan without a question.", rich_help_panel=_WITH_FILE)
+    ] = False
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Show the plan, and change nothing.", rich_help_panel=_WITH_FILE)
+    ] = False
+    folder: Annotated[
+        Path | None,
+        typer.Option(
+            help="A new folder for Threefold's settings. Default: dr.", metavar="DIR", rich_help_panel=_WITH_FILE
+        ),
+    ] = None
+    store: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="A store that the file lacks, or has with an old address or key, as for `threefold init`. Can be "
+            "repeated.",
+            metavar="URL",
+            rich_help_panel=_WITH_FILE,
+        ),
+    ] = None
+    into: Annotated[
+        Path | None,
+        typer.Option(
+            help="A new or empty folder for the database. Default with a recovery file: /var/lib/postgresql/NAME.",
+            metavar="DIR",
+        ),
+    ] = None
     to: Annotated[
         str,
         typer.Option(
@@ -102,7 +148,10 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
         ),
     ] = None
     start: Annotated[bool, typer.Option("--start", help="Start PostgreSQL and promote it.")] = False
-    port: Annotated[int, typer.Option(help="The port of the recovered server.")] = 5432
+    port: Annotated[
+        int | None,
+        typer.Option(help="The port of the recovered server. Default: 5432; with a recovery file, the old server's."),
+    ] = None
     production: Annotated[
         bool,
         typer.Option(

@@ -63,11 +63,13 @@ def _retired_lines(files: FilesOutcome, found: RecoveredSet) -> list[str]:
     ]
 
 
-def files_steps(
-    files: FilesOutcome, settings: Settings, superuser: str = "postgres", *, managed: bool = False
-) -> list[str]:
-    """What protects the files of a server that replaces the old one. ``managed``: by a cluster manager."""
-    placed = [each for each in files.sets if each.into and not each.error and not each.retired]
+def _placed(files: FilesOutcome) -> list[RecoveredSet]:
+    return [each for each in files.sets if each.into and not each.error and not each.retired]
+
+
+def placing_steps(files: FilesOutcome, settings: Settings) -> list[str]:
+    """What brings the restored sets to where the application and the settings expect them."""
+    placed = _placed(files)
     steps = [
         f"Put the files of {each.name} into {escape(shown_path(each.original))}, or point the application and "
         "\\[\\[files]] path at their new place."
@@ -78,7 +80,15 @@ def files_steps(
     configured = {each.name for each in settings.files}
     if unknown := [each.name for each in placed if each.name not in configured]:
         steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
-    if not placed or settings.system.as_of:
+    return steps
+
+
+def files_steps(
+    files: FilesOutcome, settings: Settings, superuser: str = "postgres", *, managed: bool = False
+) -> list[str]:
+    """What protects the files of a server that replaces the old one. ``managed``: by a cluster manager."""
+    steps = placing_steps(files, settings)
+    if not _placed(files) or settings.system.as_of:
         return steps
     if deployment_of(settings).up_protects_existing_database and not managed:
         return [*steps, up_step(settings, "the database and its files", superuser)]

@@ -1,107 +1,90 @@
-"""`threefold recover`: shows the steps of host/recovering on the terminal, or as JSON."""
+"""`threefold recover`: decides between the whole recovery from a file (whole.py), and the one step with settings."""
 
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
-
-from rich.markup import escape
+import shlex
+from functools import partial
+from pathlib import Path
+from typing import Final
 
 from threefold.cli.recover.arguments import order_of
-from threefold.cli.recover.brief import brief
-from threefold.cli.recover.final_report import UNCONFIRMED_UPLOADS, recovery_report, without_markup
-from threefold.cli.recover.history_prompt import ask_for_history
 from threefold.cli.recover.options import RecoverOptions
-from threefold.cli.recover.recovered_files import files_lines, start_sentences, why_application_waits
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.progress_bar import BarProgress
-from threefold.host.recovering.files_step import FilesOutcome
-from threefold.host.recovering.recovery_order import RecoveryOrder
-from threefold.host.recovering.recovery_steps import RecoveryOutcome, take_recovery_steps
-from threefold.kernel.output.progress import Progress
-from threefold.recover.plan.log_histories import HistoryChoice
-from threefold.recover.point.history_question import UndecidedHistories
-from threefold.recover.request import RecoveryResult
+from threefold.cli.recover.recovery_terminal import RecoveryTerminal
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.hidden_objects import watching_for_an_attack
+from threefold.cli.shared.options import CONFIG
+from threefold.host.recovering.recovery_steps import take_recovery_steps
+from threefold.host.recovering.whole_plan import WholeRecovery
+from threefold.kernel import local_files
+from threefold.kernel.errors import BadInput
+from threefold.kernel.installation import in_image, systemd_runs
+from threefold.recover.folder.lasting_place import temporary_parent
 
-_READS_AGAIN = (
-    "The files agent now reads the restored files once. Until then, `threefold status` lists them as not stored, "
-    "although the stores have their content."
-)
+_FOLDER: Final = "dr"  # as on the sheet, and in the manual
+_OF_THE_WHOLE: Final = ("folder", "store", "yes", "dry_run")
+_OF_THE_STEP: Final = ("datadir", "only", "isolated", "for_other_machine")
 
 
-async def recover(given: RecoverOptions) -> None:
+def recover(given: RecoverOptions) -> None:
+    file = given.recovery_file or _file_here(given)
+    if file is None and not _continues(given):
+        if option := _first_given(given, _OF_THE_WHOLE):
+            raise BadInput(
+                f"{option} needs a recovery file", hint="name it: threefold recover FILE; or omit the option"
+            )
+        execute(watching_for_an_attack(partial(recover_step, given), given, may_refuse=True), given.output)
+        return
+    by_steps = f"threefold init DIR --recovery-file {shlex.quote(str(file or 'FILE'))}"
+    if option := _first_given(given, _OF_THE_STEP):
+        raise BadInput(f"cannot use {option} with a recovery file", hint=f"first get the settings alone: {by_steps}")
+    if in_image():
+        raise BadInput("a container cannot take all steps of a recovery", hint=f"take them one by one: {by_steps}")
+    from threefold.cli.recover.whole import recover_whole  # noqa: PLC0415 - a slow import
+
+    recover_whole(given, file, _folder(given))
+
+
+async def recover_step(given: RecoverOptions) -> None:
     """Recover the database and its files, or only the files if an earlier run has completed the database."""
     order = order_of(given)
     await take_recovery_steps(order, given.open("recover"), RecoveryTerminal(order, given.output))
 
 
-class RecoveryTerminal:
-    """The `RecoveryDialogue` of the command line."""
+def _first_given(given: RecoverOptions, names: tuple[str, ...]) -> str:
+    """Return the first of these options that the user has given, or ""."""
+    return next((f"--{name.replace('_', '-')}" for name in names if getattr(given, name)), "")
 
-    def __init__(self, order: RecoveryOrder, output: Output) -> None:
-        self._order = order
-        self._output = output
-        self._display: Progress | None = None
-        self._announced: set[str] | None = None  # the sets that were complete at the announcement
 
-    def warn(self, text: str) -> None:
-        """Show a warning."""
-        self._output.warn(text)
+def _file_here(given: RecoverOptions) -> Path | None:
+    """Find the recovery file in the current folder, unless there are settings to use. Raises BadInput for several."""
+    record = WholeRecovery.of(given.config.parent)
+    has_no_settings = given.config == CONFIG and not os.path.lexists(CONFIG)
+    if not (has_no_settings or (record and record.into is None)):
+        return None
+    files = sorted(Path().glob(f"*{local_files.RECOVERY_SUFFIX}"))
+    if len(files) > 1:
+        raise BadInput(
+            f"this folder has {len(files)} recovery files",
+            hint=f"name one, such as: threefold recover {shlex.quote(str(files[0]))}",
+        )
+    return files[0] if files else None
 
-    @contextmanager
-    def progress(self) -> Iterator[Progress]:
-        """Show the progress of the work within the block."""
-        with self._output.progress() as self._display, brief(self._display, self._output) as progress:
-            yield progress
 
-    async def choose_history(self, question: UndecidedHistories) -> HistoryChoice:
-        """Ask which history is to be restored. Raises ``question`` if no person can answer."""
-        is_for_program = self._output.as_json or self._order.for_patroni
-        if is_for_program or not (os.isatty(0) and sys.stderr.isatty()):
-            raise question
-        self._close_bar()
-        return await ask_for_history(question)
+def _continues(given: RecoverOptions) -> bool:
+    """Decide whether the command repeats the whole recovery that has made the folder of its settings."""
+    record = WholeRecovery.of(given.folder or given.config.parent)
+    if record is None or given.start or given.production or _first_given(given, _OF_THE_STEP):
+        return False
+    return given.into is None or given.into.absolute() == record.into
 
-    def announce(self, outcome: RecoveryOutcome) -> None:
-        """Print the result so far with the next steps, or say why the application has to wait."""
-        output = self._output
-        sets = outcome.files.sets
-        facts, lines = recovery_report(self._order, outcome, with_details=output.shows_details)
-        if reason := why_application_waits(facts, sets):
-            output.warn(f"the application cannot start yet: {reason}")
-            return
 
-        first, *others = start_sentences(self._order.settings, sets)
-        self._announced = {each.name for each in sets if not each.follows}
-        if output.as_json:
-            output.line("note", {"text": " ".join((first, *others)), "application_can_start": True, "so_far": facts})
-            return
-        self._close_bar()
-        output.report({}, *lines, f"[bold green]{first}[/]", *map(escape, others))
-
-    def report(self, outcome: RecoveryOutcome) -> None:
-        """Print the final result. After an announcement, its text has only the sets that have followed."""
-        sets = outcome.files.sets
-        if sets and self._order.is_latest and isinstance(outcome.database, RecoveryResult):
-            self._output.detail(UNCONFIRMED_UPLOADS)
-
-        facts, lines = recovery_report(self._order, outcome, with_details=self._output.shows_details)
-        if self._announced is not None:
-            followed = [each for each in sets if each.name not in self._announced]
-            lines = files_lines(FilesOutcome(followed))
-            if followed and all(each.written for each in sets):
-                lines = [*lines, _READS_AGAIN]
-        self._output.report(facts, *lines)
-
-    def report_files(self, files: FilesOutcome) -> None:
-        """Name the restored files in notes, which are no result."""
-        for line in without_markup(files_lines(files)):
-            self._output.note(line)
-        if files.error:
-            self._output.warn(f"the files are not recovered: {files.error.message}")
-
-    def _close_bar(self) -> None:
-        if isinstance(self._display, BarProgress):
-            self._display.close()
+def _folder(given: RecoverOptions) -> Path:
+    """Choose the folder of the settings. Services need one that a reboot does not empty."""
+    if given.folder:
+        return given.folder.resolve()
+    if WholeRecovery.of(given.config.parent):
+        return given.config.parent.resolve()
+    if systemd_runs() and temporary_parent(Path.cwd()):
+        return Path(f"~{os.environ.get('SUDO_USER', '')}", _FOLDER).expanduser()
+    return Path(_FOLDER).resolve()

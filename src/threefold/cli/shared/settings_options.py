@@ -9,6 +9,7 @@ from typing import Final
 import typer
 
 from threefold.cli.shared.find_settings import find_settings, settings_of_services, system_file
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 
 # These do no harm if the user has meant another system, and is only in the wrong folder.
@@ -25,6 +26,10 @@ def settings_file(context: typer.Context, option: typer.CallbackParam, value: Pa
                 "--from-stores excludes --config and --system", hint="omit them: the stores have the settings"
             )
         return value
+    if context.params.get("recovery_file"):
+        if _source(context, option) == "COMMANDLINE" or context.params.get("system") is not None:
+            raise BadInput("a recovery file excludes --config and --system", hint="omit them: it leads to the settings")
+        return Path(local_files.SETTINGS)
     system, every = context.params.get("system"), context.params.get("all_systems")
     given = {"--config": _source(context, option) == "COMMANDLINE", "--system": system is not None, "--all": every}
     if len(named := [name for name, is_given in given.items() if is_given]) > 1:

@@ -104,4 +104,5 @@ class UpOptions(Options, work="run:up"):
             metavar="STORE",
         ),
     ] = None
+    secrets_were_asked: Annotated[bool, typer.Option("--secrets-were-asked", hidden=True)] = False  # by `recover`
     verbose: Verbose = False

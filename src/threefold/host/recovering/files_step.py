@@ -39,6 +39,12 @@ class FilesOutcome:
     seconds: float = 0.0
     held: Sequence[Refused] = ()  # what the agent will wait for
 
+    @property
+    def has_failed(self) -> bool:
+        """Tell whether `raise_failure` raises."""
+        is_incomplete = any(not each.written or (each.incomplete and not each.added_later) for each in self.sets)
+        return self.error is not None or is_incomplete
+
     def raise_failure(self) -> None:
         """Call this after the result is printed."""
         again = "the same command continues with the files alone"

@@ -30,6 +30,7 @@ class RecoveryOrder:
     overrides: dict[str, str]  # PostgreSQL's settings from --set
     for_patroni: bool
     no_service: bool
+    resumes_server: bool = False  # a run that continues the files also starts the server, and names it in the settings
 
     @property
     def folder(self) -> Path:

@@ -29,7 +29,7 @@ from threefold.host.recovering.files_step import FilesOutcome, files_recovery, h
 from threefold.host.recovering.patroni_bootstrap import private_server
 from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.recovering.repeated_recovery import RepeatedRecovery, check_continuation
-from threefold.host.recovering.start_at_boot import Boot, check_place, present_boot, start_at_boot
+from threefold.host.recovering.start_at_boot import Boot, check_place, present_boot, run_earlier_server, start_at_boot
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
@@ -207,10 +207,19 @@ async def _continue_files(
         with sole_recovery(folder):
             with disk_errors(folder):
                 continuation = await check_continuation(order, parts, dialogue.warn)
+            if order.resumes_server and not continuation.problem:
+                await resume_server(order, parts, dialogue)
             files = await _restore_remaining(order, parts, continuation, dialogue)
     files.raise_failure()
     if continuation.problem:
         raise continuation.problem
+
+
+async def resume_server(order: RecoveryOrder, parts: Components, dialogue: RecoveryDialogue) -> None:
+    """Take the steps between the database and its files again, because an earlier run may have ended before them."""
+    with dialogue.progress() as progress:
+        await run_earlier_server(order, parts, progress.note)
+        await _point_settings_at(order, parts, progress)
 
 
 async def _restore_remaining(

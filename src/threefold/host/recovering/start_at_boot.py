@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import shlex
 from collections.abc import Callable
@@ -23,6 +24,8 @@ from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.user_shell import as_owner
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.pid_file import postmaster_of
+from threefold.postgres.server.process import Server
+from threefold.protect.components import Components
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.recover.folder.lasting_place import temporary_parent
 from threefold.recover.folder.marker import read_marker
@@ -118,6 +121,17 @@ async def start_at_boot(
         else:
             return _by_systemd(unit, done.into)
     return _by_hand(order, done.into, reason, reused=reused)
+
+
+async def run_earlier_server(order: RecoveryOrder, parts: Components, note: Callable[[str], None]) -> None:
+    """Let the server of an earlier run work, under systemd where that is possible. Raises ThreefoldError."""
+    folder = order.folder.absolute()
+    binaries = parts.binaries(major_of(folder))
+    server = Server(binaries, folder, int(port_of(folder)), run_as=folder.owner(), clock=parts.clock, from_files=True)
+    if not _obstacle(order, folder):
+        await hand_over(server, order.settings, parts.clock, note, keep_config=order.database.reuse)
+    elif postmaster_of(folder) is None:
+        await server.start(timeout=math.inf)
 
 
 def present_boot(order: RecoveryOrder, folder: Path) -> Boot | None:

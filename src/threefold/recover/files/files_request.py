@@ -49,6 +49,7 @@ class FilesRequest:
     configured_owners: Mapping[str, str | None] = field(default_factory=dict)  # each set's setting `owners`
     settings: Path | None = None  # the folder of Threefold's settings
     follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # each set's setting `follow`
+    merges: bool = False  # an original path that has files is taken too; those that differ are set aside
     command: str = ""  # the command that continues the sets which follow the application's start
 
     @property

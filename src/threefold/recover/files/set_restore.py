@@ -116,13 +116,14 @@ class SetPaths:
         """Decide whether a set is merged into its original path, whose content cannot be moved away.
 
         That holds for a mount point or a volume, and for a folder that has nothing but the database or the settings.
+        If the request ``merges``, it holds for any path, such as the settings that an application's package has made.
         """
         if path.parent == self._request.folder or not os.access(path, os.W_OK):
             return False
         own = inside(path, self.own_folders())
         if b"." in own:
             return False
-        return bool(_has_only(path, own) or mounted_within(path) or is_volume(path))
+        return bool(self._request.merges or _has_only(path, own) or mounted_within(path) or is_volume(path))
 
     def can_keep_aside(self) -> bool:
         """Decide whether files can be set aside next to the data folder, and would last there.

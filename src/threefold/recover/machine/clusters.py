@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import os
 import shlex
+import subprocess
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.user_shell import calling_shell
 from threefold.postgres.server.pid_file import postmaster_of
 from threefold.recover.folder.marker import has_marker
@@ -106,6 +107,13 @@ class Cluster:
         if self.is_enabled:
             steps.append(f"{_sudo()}systemctl disable {shlex.quote(self.unit)}")
         return "; ".join(steps)
+
+    def retire(self) -> None:
+        """Do what `retire_command` does. Raises ThreefoldError."""
+        command = self.retire_command
+        done = subprocess.run(["/bin/sh", "-ec", command], capture_output=True, errors="replace", cwd="/", check=False)
+        if done.returncode:
+            raise ThreefoldError(f"cannot stop {self}: {' '.join(done.stderr.split())}", hint=f"run:  {command}")
 
     def own_setting(self, name: str) -> str | None:
         """Return a value of the cluster's postgresql.conf itself, without the files that it includes."""

@@ -84,13 +84,18 @@ async def sign_of_life(protected: ProtectedServer, clock: Clock) -> str:
         return _answers(address).reason
     if first is None:
         return "the stores do not show whether its leader still works"
+    return "its leader still receives its log" if await still_receives(protected, first, clock) else ""
+
+
+async def still_receives(protected: ProtectedServer, first: LeaderReport, clock: Clock) -> bool:
+    """Decide whether the leader reports again after its report ``first``, and still receives the primary's WAL."""
     until = clock.monotonic() + (SILENCE_S if first.receives else 0)
     while clock.monotonic() < until:
         await clock.sleep(_POLL_S)
         report = await protected.last_report()
         if report is not None and _newer(report, first):
-            return "its leader still receives its log" if report.receives else ""
-    return ""
+            return report.receives
+    return False
 
 
 def _answers(address: str) -> Decision:

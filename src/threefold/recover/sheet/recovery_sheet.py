@@ -86,6 +86,11 @@ async def _facts_of_server(parts: Components) -> ServerFacts:
     with suppress(ThreefoldError):
         if facts := await facts_of_primary(primary_of(parts.settings).dsn):
             return facts
+    return await facts_of_stores(parts)
+
+
+async def facts_of_stores(parts: Components) -> ServerFacts:
+    """Collect the facts about the server from the stores alone."""
     stored = (await read_newest(parts.stores, parts.keyring, parts.settings.system.name)).settings
     return await facts_of_snapshot(Vault(parts.stores, parts.keyring, parts.clock), stored.superuser if stored else "")
 
@@ -149,11 +154,16 @@ def later_commands(settings: Settings, folder: str, facts: ServerFacts, *options
     port = port_of(settings)
     if facts.listens_everywhere:  # otherwise an application on another host stays locked out
         options = ("--set", "listen_addresses=*", *options)
-    place = ["--config", f"{folder}/{local_files.SETTINGS}", "--into", f"/var/lib/postgresql/{settings.system.name}"]
+    place = ["--config", f"{folder}/{local_files.SETTINGS}", "--into", str(default_data_folder(settings))]
     return [
         shlex.join(["threefold", "recover", *place, "--start", "--port", port, "--production", *options]),
         shlex.join(["threefold", "up", folder, "--admin", facts.superuser, "--service"]),
     ]
+
+
+def default_data_folder(settings: Settings) -> Path:
+    """Return where a recovery on a new machine puts the database."""
+    return Path("/var/lib/postgresql", settings.system.name)
 
 
 def has_sheet(settings: Settings) -> bool:

@@ -35,7 +35,8 @@ from threefold.kernel.protocols.sigv4 import Signer
 from threefold.kernel.store_kinds import option_forms
 from threefold.recover.before.find_systems import NAME, has_system, listed, search_store
 from threefold.settings.no_credentials import variables_of
-from threefold.settings.opened_stores import config_without_login
+from threefold.settings.opened_stores import config_of, config_without_login
+from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.address import StoreConfig
 
@@ -181,6 +182,17 @@ def _disk(name: str, text: str, port: int) -> GivenStore:
         raise text_file.cannot_read(folder, error, "run the command as the owner of that folder") from None
     store = Store(name=name, url=f"s3://{BUCKET}", endpoint=f"http://127.0.0.1:{port}", folder=folder)
     return GivenStore(store, False, secrets.token_hex(10), secrets.token_urlsafe(32), lacks_key=not is_store)
+
+
+def stopped_disks(settings: Settings) -> list[GivenStore]:
+    """Return the stores of a folder that are disks, and that no server serves now. Raises BadInput, Refused."""
+    found = []
+    for store in settings.store:
+        if store.folder and not _accepts((store.endpoint or "").removeprefix("http://")):
+            config = config_of(settings, store)
+            disk = store.model_copy(update={"folder": settings.path(store.folder)})
+            found.append(GivenStore(disk, True, config.access_key_id, config.secret_access_key))
+    return found
 
 
 @asynccontextmanager

@@ -21,6 +21,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.sites.switch_journal import SwitchJournal
 from threefold.recover.attack.attack_evidence import kept_systems
 from threefold.recover.before.find_systems import (
@@ -40,6 +41,7 @@ from threefold.settings.stored_settings import NewestSettings, StoredSettings, r
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.keys.unwrap import unwrap_from_stores
+from threefold.storage.keys.wrapped import valid_wrapped_keys
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
@@ -47,7 +49,7 @@ from threefold.storage.quorum.store_status import Format, classify_stores
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.open_store import open_store
-from threefold.storage.stores.store import ObjectStore, Unknown
+from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
 from threefold.storage.stores.time_limits import line_timeout
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
@@ -63,7 +65,7 @@ async def choose_system(
     usable = [each for each in given if not each.lacks_key]
     if not usable:
         raise BadInput("no store can be opened: " + "; ".join(map(why_unused, given)), hint=_keys_hint(given))
-    if name is not None and True in await asyncio.gather(*(has_system(each.config(), name) for each in usable)):
+    if name is not None and await _any_has(usable, name):
         return name, list(given)
     found = await asyncio.gather(*(search_store(each.config()) for each in usable))
     names = {each for search in found for each in search.names}
@@ -82,6 +84,18 @@ async def choose_system(
     if not names:
         raise await _nothing_found(usable, troubles)
     return _asked(names, name, troubles, dialogue), list(given)
+
+
+async def _any_has(stores: Sequence[GivenStore], name: str) -> bool:
+    """Decide whether a store has the system. After the first that has it, a silent one is not waited for."""
+    tasks = [asyncio.create_task(has_system(each.config(), name)) for each in stores]
+    try:
+        for task in asyncio.as_completed(tasks):
+            if await task is True:
+                return True
+        return False
+    finally:
+        await cancel_and_wait(*tasks)
 
 
 def _without_ending(given: GivenStore, name: str) -> GivenStore:
@@ -172,12 +186,16 @@ class StoredSystem:
     promotion: Promotion | None
     sources: Mapping[str, str]
     warnings: tuple[str, ...]
+    wrapped: tuple[bytes, ...] = ()  # the wrapped keys that are valid now
 
 
 async def read_system(
-    given: Sequence[GivenStore], name: str, opener: Callable[[], Opener], clock: Clock
+    given: Sequence[GivenStore], name: str, opener: Callable[[], Opener], clock: Clock, known: Keyring | None = None
 ) -> StoredSystem:
-    """Open the keys with the passphrase or the shares, and read the system. Raises ThreefoldError."""
+    """Open the keys with the passphrase or the shares, and read the system. Raises ThreefoldError.
+
+    The ``known`` keys are used instead, unless the stores have a newer one.
+    """
     async with AsyncExitStack() as closing:
         opened = _opened([each for each in given if not each.lacks_key], name, closing)
         answers = dict(zip(opened, await asyncio.gather(*map(holds_system, opened.values())), strict=True))
@@ -186,7 +204,10 @@ async def read_system(
         if not stores:
             raise Unavailable("; ".join(warnings), hint="run the command again when a store answers")
         keep_out_of_dumps()
-        keyring = await unwrap_from_stores(stores, clock, opener())
+        if known and await _has_all_keys(known, stores):
+            keyring = known
+        else:
+            keyring = await unwrap_from_stores(stores, clock, opener())
         newest = await read_newest(stores, keyring, name)
         addresses = {each.name: each.address for each in given}
         warnings += _doubts(newest, [each for each in stores if each not in newest.silent], addresses)
@@ -204,7 +225,17 @@ async def read_system(
             None,
             sources,
             tuple(warnings),
+            tuple(await valid_wrapped_keys(stores, keyring)),
         )
+
+
+async def _has_all_keys(keyring: Keyring, stores: Mapping[str, ObjectStore]) -> bool:
+    """Decide whether each store lists only wrapped keys whose master key is in the keyring."""
+    listings = await asyncio.gather(*(list_keys(store, object_keys.WRAPPED) for store in stores.values()))
+    return all(
+        keys is not None and all(object_keys.wrapped_master_key_id(key) in keyring.ids for key in keys)
+        for keys in listings
+    )
 
 
 async def with_last_switch(reading: StoredSystem, voters: Sequence[GivenStore], clock: Clock) -> StoredSystem:

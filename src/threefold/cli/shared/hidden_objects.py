@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
-from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.attack_warning import showing_traces
 from threefold.cli.shared.options import CONFIG, AsOfOptions, KeyOptions
 from threefold.host.init.from_stores.successor import is_new
@@ -17,20 +16,25 @@ from threefold.settings.opened_stores import store_configs
 from threefold.storage.stores.address import StoreConfig
 
 
-async def watching_for_an_attack(work: Callable[[KeyOptions], Awaitable[None]], given: KeyOptions) -> None:
-    """Run a verb. Look at the stores first: without its last entries, a log seems complete."""
+async def watching_for_an_attack(
+    work: Callable[[], Awaitable[None]], given: KeyOptions, *, may_refuse: bool = False
+) -> None:
+    """Run a verb. Look at the stores first: without its last entries, a log seems complete.
+
+    ``may_refuse`` is as for `showing_traces`.
+    """
     configs: list[StoreConfig] = []
     with suppress(ThreefoldError):  # the verb reports it
         configs = store_configs(given.settings)
     if not configs or not isinstance(given, AsOfOptions):
         await _naming_hidden_objects(work, given, configs)
         return
-    async with showing_traces(configs, given.as_of, given.output, may_refuse=isinstance(given, RecoverOptions)):
+    async with showing_traces(configs, given.as_of, given.output, may_refuse=may_refuse):
         await _naming_hidden_objects(work, given, configs)
 
 
 async def _naming_hidden_objects(
-    work: Callable[[KeyOptions], Awaitable[None]], given: KeyOptions, configs: list[StoreConfig]
+    work: Callable[[], Awaitable[None]], given: KeyOptions, configs: list[StoreConfig]
 ) -> None:
     """Run a verb, and name `threefold store unhide` if a bucket hides objects. With locks, look first.
 
@@ -46,7 +50,7 @@ async def _naming_hidden_objects(
             f"restore them first with `{_command(given)}`"
         )
     try:
-        await work(given)
+        await work()
     except (NotFound, Damaged, Unavailable, WrongOpener) as error:
         if hiding := hiding if has_locks else await hiding_stores(configs):
             name_hidden_objects(error, hiding, _command(given))

@@ -1,0 +1,138 @@
+"""Shows the plan of `threefold recover FILE`, and asks whether to go on."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.cli.init.prompts import dialogue_of_process, wrapped
+from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.shared.terminal_format import moment
+from threefold.features.drill.stored_estimate import StoredEstimate
+from threefold.host.recovering.whole_plan import WholePlan
+from threefold.kernel.errors import Refused
+from threefold.kernel.output.words import together
+from threefold.recover.sheet.printed import file_sets
+from threefold.settings.sections.sections import Settings
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class PlanView:
+    """The plan as a person sees it.
+
+    ``read`` names the stores that have answered, and is empty in a repeated run. ``protection`` says how the database
+    is protected again, or why not. ``into`` is None for a database that `threefold up` runs in the folder.
+    """
+
+    given: RecoverOptions
+    settings: Settings
+    plan: WholePlan
+    into: Path | None
+    port: int
+    read: Sequence[str]
+    protection: str
+    starts_application: bool
+    estimate: StoredEstimate | None
+
+    def facts(self) -> dict[str, Any]:
+        """Return the plan's JSON fields."""
+        plan = self.plan
+        return {
+            "name": self.settings.system.name,
+            "folder": self.settings.folder,
+            "into": self.into,
+            "port": self.port,
+            "files": [{"name": name, "path": path} for name, path in self._sets],
+            "stores_read": list(self.read),
+            "production_is_alive": plan.is_alive,
+            "install": [asdict(each) for each in plan.packages],
+            "stop": [*plan.services, *(each.unit for each in plan.clusters)],
+            "missing_users": list(plan.missing_users),
+            "estimated_seconds": self.estimate.outlook.seconds.total if self.estimate else None,
+        }
+
+    def lines(self) -> list[str]:
+        """Return the plan's text, with markup."""
+        lines = [f"The plan to recover [bold]{self.settings.system.name}[/] on this machine:", ""]
+        lines += [escape(wrapped(text, label)) for label, text in self._rows()]
+        lines += [f"\n[yellow]{escape(wrapped(each, '! ', 2))}[/]" for each in self._warnings()]
+        return [*lines, ""]
+
+    @property
+    def _sets(self) -> Sequence[tuple[str, str]]:
+        return () if self.given.no_files else file_sets(self.settings)
+
+    def _rows(self) -> Iterator[tuple[str, str]]:
+        plan = self.plan
+        if leader := plan.leader:
+            yield "old server", f"{leader.host}, last heard at {moment(datetime.fromisoformat(leader.at))}"
+        if self.read:
+            unread = [each.name for each in self.settings.store if each.name not in self.read]
+            yield "stores", f"from {together(self.read)}" + (f", without {together(unread)}" if unread else "")
+        if plan.packages:
+            yield "install", f"{together([each.what for each in plan.packages])}, with apt"
+        for service in plan.services:
+            yield "stop", f"{service}" + (", and start it at the end" if self.starts_application else "")
+        for cluster in plan.clusters:
+            yield "stop", f"{cluster}, which has the port, also for later boots; its data stays"
+        state = "the newest state" if self.given.to == "latest" else f"as of {self.given.to}"
+        yield "database", f"{state}, into {self.into or self.settings.folder}, on port {self.port}"
+        for name, path in self._sets:
+            yield "files", f"{name}: {path}" if path.startswith("/") else f"{name}: into a folder beside the database"
+        if self.into and any(Path(path).exists() for _, path in self._sets):
+            yield "", f"a different file that is in the way is moved to {self.into}.replaced"
+        yield "settings", str(self.settings.folder)
+        yield "protection", self.protection
+        if self.estimate:
+            yield "time", self.estimate.sentence
+
+    def _warnings(self) -> Iterator[str]:
+        plan = self.plan
+        if plan.missing_users:
+            yield (
+                f"This machine has no user {together(plan.missing_users)}, who owned the files. Install the "
+                "application first, or it may be unable to use them."
+            )
+        if plan.is_alive:
+            yield (
+                "Production is alive: the old server still saves. What it saves from now on would be missing here. "
+                "Switch it off first. If you go on, you are asked again before this database takes over."
+            )
+        else:
+            yield "The old server has to stay off, or cut off from its users."
+
+
+def ask_consent(view: PlanView) -> None:
+    """Show the plan, and return if the user agrees. Raises Refused.
+
+    --yes agrees only to a plan that harms no other database.
+    """
+    given, plan = view.given, view.plan
+    if given.output.as_json:
+        given.output.line("plan", view.facts())
+    elif not (given.quiet and given.yes):
+        given.output.report({}, *view.lines())
+    dialogue = dialogue_of_process()
+    asks = dialogue.interactive and not (given.yes or given.as_json)
+    in_use = next((each for each in plan.clusters if not each.is_empty), None)
+    if plan.is_alive and (in_use or not asks):
+        raise Refused(
+            "production is alive; nothing was changed",
+            hint="switch the old server off, and repeat this command. To rehearse instead: "
+            "threefold drill run --recovery-file FILE",
+        )
+    if in_use and not asks:
+        raise Refused(
+            f"{in_use} has port {view.port}, and has data; nothing was changed",
+            hint=f"choose another port with --port, or stop that cluster:  {in_use.retire_command}",
+        )
+    if not (asks or given.yes):
+        raise Refused("the plan needs your consent; nothing was changed", hint="add --yes, or use a terminal")
+    while asks and (answer := dialogue.ask("Go on? [y/n]").lower()) not in {"y", "yes"}:
+        if answer in {"n", "no"}:
+            raise Refused("you have not agreed; nothing was changed")

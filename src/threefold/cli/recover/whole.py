@@ -1,0 +1,362 @@
+"""`threefold recover FILE`: takes every step from a new machine to a protected database, with one question.
+
+The steps are those of `init --from-stores`, `recover --start --production` and `up --admin --service`. Each can be
+repeated, so the same command continues after an interruption at any point.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future, wait
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from rich.markup import escape
+
+from threefold.cli.init.from_stores import FromStoresChoices, held_lines, rebuild, refuse_other_time, with_file
+from threefold.cli.init.prompts import dialogue_of_process
+from threefold.cli.init.secrets import SecretQuestions
+from threefold.cli.recover.arguments import order_of
+from threefold.cli.recover.final_report import Report, without_markup
+from threefold.cli.recover.options import RecoverOptions
+from threefold.cli.recover.plan_view import PlanView, ask_consent
+from threefold.cli.recover.recovered_files import why_application_waits
+from threefold.cli.recover.recovery_terminal import RecoveryTerminal
+from threefold.cli.shared.attack_warning import as_of_time
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.hidden_objects import watching_for_an_attack
+from threefold.cli.shared.invocation import use_settings
+from threefold.cli.shared.output import Output
+from threefold.features.drill.stored_estimate import estimate_from_stores
+from threefold.host.init.dialogue import Dialogue
+from threefold.host.init.from_stores.given import serving_disks, stopped_disks
+from threefold.host.init.from_stores.successor import has_source
+from threefold.host.init.from_stores.waiting_settings import waiting_settings
+from threefold.host.recovering.files_step import FilesOutcome
+from threefold.host.recovering.recovery_order import RecoveryOrder
+from threefold.host.recovering.recovery_steps import RecoveryOutcome, resume_server, take_recovery_steps
+from threefold.host.recovering.start_at_boot import present_boot
+from threefold.host.recovering.whole_plan import WholeRecovery, make_way, plan_whole, services_of
+from threefold.host.systemd.systemctl import systemctl
+from threefold.kernel import local_files
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.installation import systemd_runs
+from threefold.kernel.output.words import together
+from threefold.kernel.parsing import text_file
+from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.process.daemon_thread import in_own_thread
+from threefold.recover.folder.marker import Marker, read_marker
+from threefold.recover.sheet.file_format import from_text
+from threefold.recover.sheet.machine_steps import port_of
+from threefold.recover.sheet.recovery_sheet import default_data_folder, facts_of_stores
+from threefold.recover.sheet.server_facts import ServerFacts
+from threefold.settings.home import Home
+from threefold.settings.sections.sections import load
+from threefold.settings.sections.toml_tables import OFF
+
+_Opened = tuple[Mapping[str, Any], str]  # the JSON result of `threefold up`, and the user's next step
+_WAIT_FOR_UP: Final = "Start the application when `threefold up`, which now follows, says that it is protected."
+
+
+def recover_whole(given: RecoverOptions, file: Path | None, folder: Path) -> None:
+    """Recover with this file into the settings' ``folder``. A folder whose plan was agreed needs no file any more."""
+    record = WholeRecovery.of(folder)
+    read: list[str] = []
+    if record and record.into:
+        _check_continuation(given, file, record, folder)
+    elif file:
+        record, read = _make_folder(given, file, folder)
+    else:
+        raise BadInput("the recovery file is required", hint="name it: threefold recover FILE")
+    use_settings(folder / local_files.SETTINGS)
+    _WholeRun(given, folder, record, read).run()
+
+
+def _check_continuation(given: RecoverOptions, file: Path | None, record: WholeRecovery, folder: Path) -> None:
+    """Refuse a file or an option that belongs to another recovery than the folder's. Raises BadInput."""
+    if file and from_text(text_file.read_text(file), str(file)).system != record.system:
+        raise BadInput(f"{folder} has the settings of {record.system}", hint="name a new folder: --folder DIR")
+    if given.as_of:
+        refuse_other_time(folder, as_of_time(given.as_of))
+
+
+def _make_folder(given: RecoverOptions, file: Path, folder: Path) -> tuple[WholeRecovery, list[str]]:
+    """Make the folder of the settings. Returns its record, and the names of the stores that were read."""
+    if WholeRecovery.of(folder):  # its plan was never agreed, and the stores may have newer settings by now
+        shutil.rmtree(folder)
+    if os.path.lexists(folder) and not (folder.is_dir() and not any(folder.iterdir())):
+        raise Refused(
+            f"{folder} is not empty; nothing was changed",
+            hint="for a recovery on this machine, name a new folder for the settings: --folder DIR. To rehearse "
+            f"instead: threefold drill run --recovery-file {file}",
+        )
+    output = given.output
+    dialogue = Dialogue() if given.as_json else dialogue_of_process()
+    request = FromStoresChoices(None, given.opener, trust=False, as_of=given.as_of, only=given.from_store)
+    request = with_file(request, file, dialogue)
+    record = WholeRecovery(request.name or "", request.file.content.owners if request.file else ())
+    output.note("reading the stores")
+    request = replace(request, more_files={local_files.WHOLE_RECOVERY: record.text()})
+    made = rebuild(folder, given.store or [], request, dialogue, output)
+
+    config = folder / local_files.SETTINGS
+    waiting = {each.off for each in waiting_settings(config)}
+    if others := [each for each in made.held if each.paths not in waiting and each.may_use]:
+        output.warn(escape("\n".join(held_lines(others, f"kept as {OFF}lines in {config}:"))))
+    if not (made.settings.system.as_of or given.from_store or given.dry_run):  # now, because nobody may watch later
+        questions = SecretQuestions(config, Dialogue() if given.yes else dialogue, output)
+        questions.for_settings()
+        questions.for_stores()
+    return record, [each.name for each in made.members if each.answers]
+
+
+class _WholeRun:
+    """One run of the command, once the folder exists. ``read`` is empty if an earlier run has made the folder."""
+
+    def __init__(self, given: RecoverOptions, folder: Path, record: WholeRecovery, read: Sequence[str]) -> None:
+        self._given = given
+        self._output = given.output
+        self._folder = folder
+        self._config = folder / local_files.SETTINGS
+        self._home = Home(folder, load(self._config))
+        self._settings = self._home.settings
+        self._record = record
+        self._read = read
+        self._into = (given.into or record.into or default_data_folder(self._settings)).absolute()
+        self._port = given.port if given.port is not None else record.port or int(port_of(self._settings))
+        self._has_services = systemd_runs() and os.geteuid() == 0 and not given.no_service
+        self._server = ServerFacts()
+
+    def run(self) -> None:
+        """Take the steps that are left."""
+        marker = read_marker(self._into)
+        has_database = bool(marker.finished) and self._record.into == self._into and not self._given.reuse
+        if self._home.owns_primary:
+            self._recover_own_database()
+        elif has_database and self._record.is_done:
+            done = f"{self._settings.system.name} is recovered already, in {self._into}. Nothing was changed."
+            self._output.report({"into": self._into}, escape(done), "For its state:  threefold status")
+        elif has_database and not self._given.dry_run:
+            self._server = execute(self._read_server(), self._output)
+            self._recover(marker)
+        elif self._agree():
+            self._recover(Marker())
+
+    def _agree(self) -> bool:
+        """Show the plan, get the consent, and prepare the machine. Returns False after --dry-run."""
+        try:
+            if os.geteuid() != 0 and not (self._given.into or self._record.into or self._home.owns_primary):
+                raise Refused("only root can take all steps", hint="run it with sudo, or name a folder: --into DIR")
+            view = execute(self._plan(), self._output)
+            if self._given.dry_run:
+                self._output.report(view.facts() | {"dry_run": True}, *view.lines(), "Nothing was changed.")
+                return False
+            ask_consent(view)
+            self._record = replace(self._record, into=self._into, port=self._port, is_done=False)
+            self._record.save(self._folder)
+        finally:
+            if self._record.into is None:  # the folder has the master key
+                shutil.rmtree(self._folder)
+        make_way(view.plan, self._settings, self._output.note)
+        return True
+
+    async def _plan(self) -> PlanView:
+        given = self._options()
+        async with serving_disks(stopped_disks(self._settings), SystemClock()), given.open("recover") as parts:
+            plan, estimate = await asyncio.gather(
+                plan_whole(parts, self._record.owners, self._into, self._port), estimate_from_stores(parts)
+            )
+        self._server = plan.server
+        how = "starts again at once, as services of systemd"
+        if not self._has_services:
+            how = "starts again at once; this command then goes on as `threefold up`"
+        return PlanView(
+            given=self._given,
+            settings=self._settings,
+            plan=replace(plan, clusters=()) if self._home.owns_primary else plan,
+            into=None if self._home.owns_primary else self._into,
+            port=self._port,
+            read=self._read,
+            protection=self._why_unprotected() or how,
+            starts_application=self._has_services and not self._why_unprotected(),
+            estimate=estimate,
+        )
+
+    async def _read_server(self) -> ServerFacts:
+        clock = SystemClock()
+        async with serving_disks(stopped_disks(self._settings), clock), self._options().open("recover") as parts:
+            return await facts_of_stores(parts)
+
+    def _why_unprotected(self) -> str:
+        """Say why a person has to take the last steps, which the result of the recovery then lists; or return ""."""
+        reasons = {
+            "needs new keys after an attack": self._settings.system.as_of,
+            "needs three new stores, because only one is left": self._given.from_store,
+            f"needs the cluster's manager, {self._server.manager and self._server.manager.tool}": self._server.manager,
+            "needs your decision about the managed database": has_source(self._settings, self._config),
+        }
+        return next((f"{why}; the last lines will say how" for why, applies in reasons.items() if applies), "")
+
+    def _options(self) -> RecoverOptions:
+        """Return the options of the step that the sheet calls `threefold recover`, with those that the user gave."""
+        chosen = {each.name: getattr(self._given, each.name) for each in RecoverOptions.parameters()}
+        listening = ["listen_addresses=*"] * self._server.listens_everywhere
+        chosen |= {"config": self._config, "into": self._into, "port": self._port, "start": True, "production": True}
+        chosen |= {"setting": [*listening, *(self._given.setting or ())], "passphrase_file": None, "share_file": None}
+        return RecoverOptions(**chosen, output=self._output)
+
+    def _recover(self, earlier: Marker) -> None:
+        """Recover what an ``earlier`` run has left, protect it, and start the application."""
+        given = self._options()
+        order = order_of(given)
+        order = replace(order, files=replace(order.files, merges=True), resumes_server=True)
+        terminal = RecoveryTerminal(order, self._output)
+        if not self._why_unprotected():
+            terminal = _WholeTerminal(order, self._output, self._open if self._has_services else None)
+        if earlier.files and not earlier.files.later and (services := services_of(self._record.owners)):
+            systemctl("stop", *services)  # a reboot has started them
+        execute(self._restore(given, order, terminal, earlier), self._output)
+        if not isinstance(terminal, _WholeTerminal):
+            return
+
+        if not self._has_services:
+            self._end(terminal.result, {}, _WAIT_FOR_UP)
+            self._become_up(self._up_arguments())
+        try:
+            protection, step = terminal.opening.result() if terminal.opening else self._open(terminal.obstacle)
+        except ThreefoldError:
+            self._output.note("\n".join(without_markup([each for each in terminal.result[1] if isinstance(each, str)])))
+            raise
+        replace(self._record, is_done=True).save(self._folder)
+        self._end(terminal.result, protection, step)
+
+    async def _restore(
+        self, given: RecoverOptions, order: RecoveryOrder, terminal: RecoveryTerminal, earlier: Marker
+    ) -> None:
+        """Restore the database and the files, or only start the server if the ``earlier`` run has completed both."""
+
+        async def steps() -> None:
+            if earlier.files or earlier.target != str(order.database.target):
+                await take_recovery_steps(order, given.open("recover"), terminal)
+                return
+            async with given.open("recover") as parts:
+                await resume_server(order, parts, terminal)
+            boot = present_boot(order, self._into)
+            superuser = self._server.superuser
+            terminal.report(RecoveryOutcome(database=earlier, boot=boot, files=FilesOutcome(), superuser=superuser))
+
+        async with serving_disks(stopped_disks(self._settings), SystemClock()):
+            # The stores of a new folder have just been searched for an attack.
+            await (steps() if self._read else watching_for_an_attack(steps, given, may_refuse=True))
+
+    def _open(self, obstacle: str = "") -> _Opened:
+        """Protect the database, and then start the application unless there is an ``obstacle``.
+
+        Raises ThreefoldError.
+        """
+        protection = self._run_up()
+        if obstacle:
+            return protection, f"Do not start the application yet: {escape(obstacle)}."
+        if not (services := services_of(self._record.owners)):
+            return protection, "Start the application, and look at its newest records and files."
+        try:
+            systemctl("start", *services)
+        except ThreefoldError as error:
+            return protection, f"Start the application. {escape(error.message)}"
+        return protection, f"Look at the newest records and files: {escape(together(services))} is started."
+
+    def _up_arguments(self) -> list[str]:
+        service = ["--service"] * self._has_services
+        return ["--admin", self._server.superuser, "--secrets-were-asked", *service]
+
+    def _up_command(self, arguments: Sequence[str]) -> Sequence[str]:
+        return python_command("threefold", "up", str(self._folder), *arguments, *self._output.options, flags=["-P"])
+
+    def _run_up(self) -> Mapping[str, Any]:
+        """Run `threefold up` until the services have taken over, and return its JSON result. Raises ThreefoldError."""
+        result: dict[str, Any] = {}
+        pipe = subprocess.PIPE if self._output.as_json else None
+        with start_child(self._up_command(self._up_arguments()), stdout=pipe) as up:
+            for line in up.stdout or ():
+                record = json.loads(line)
+                kind = record.pop("type", "note")
+                if kind in {"result", "error"}:  # only this command's own ends its output
+                    result |= record
+                else:
+                    self._output.line(kind, record)
+        if up.returncode:
+            kind = Refused if up.returncode == Refused.exit_code else ThreefoldError
+            reason = f": {result['error']}" if "error" in result else ""
+            hint = result.get("hint") or "follow the hint above; the same command then continues with the protection"
+            raise kind(f"the database is recovered, but not protected{reason}", hint=hint)
+        return result
+
+    def _become_up(self, arguments: Sequence[str]) -> NoReturn:
+        """Replace this process by `threefold up`, which runs until it is stopped."""
+        sys.stdout.flush()
+        command = self._up_command(arguments)
+        os.execv(command[0], list(command))  # noqa: S606 - this interpreter
+
+    def _end(self, result: Report, protection: Mapping[str, Any], first_step: str) -> None:
+        """Print what is recovered and what is lost, and the user's next steps."""
+        facts, lines = result
+        steps = [first_step, "Point the application's host name at this machine.", "Keep the old server off."]
+        all_steps = [*facts.get("next_steps", ()), *without_markup(steps)]
+        facts = {**facts, "folder": self._folder, "protection": protection or None, "next_steps": all_steps}
+        self._output.report(facts, *lines, "", "[bold]Next:[/]", *(f"- {each}" for each in steps))
+
+    def _recover_own_database(self) -> None:
+        """Let `threefold up` recover a database that it runs itself: that of the included CRM, or of a desk."""
+        home = self._home
+        if (self._record.into is None or self._given.dry_run) and not self._agree():
+            return
+        lost = [each.name for each in home.local_stores if not home.has_storage(each.name)]
+        new_stores = [word for name in lost for word in ("--new-store", name)]
+        self._become_up(["--recover", *new_stores, *["--service"] * self._has_services])
+
+
+class _WholeTerminal(RecoveryTerminal):
+    """Keeps the result of the recovery for the end of the command.
+
+    With --files-later, it calls ``open_early`` while the large sets are restored.
+    """
+
+    def __init__(self, order: RecoveryOrder, output: Output, open_early: Callable[[], _Opened] | None) -> None:
+        super().__init__(order, output)
+        self.result: Report = ({}, [])
+        self.obstacle = ""  # why the application cannot start
+        self.opening: Future[_Opened] | None = None
+        self._open_early = open_early
+
+    def announce(self, outcome: RecoveryOutcome) -> None:
+        open_early = self._open_early
+        if open_early is None or why_application_waits(self._report_of(outcome)[0], outcome.files.sets):
+            super().announce(outcome)
+            return
+
+        def let_people_in() -> _Opened:
+            opened = open_early()
+            self._is_protected = True
+            RecoveryTerminal.announce(self, outcome)
+            return opened
+
+        self._close_bar()
+        self.opening = in_own_thread(let_people_in)
+
+    def report(self, outcome: RecoveryOutcome) -> None:
+        if self.opening:
+            wait([self.opening])
+        if outcome.files.has_failed:  # the command ends here, so the user gets the steps that are left
+            super().report(outcome)
+            return
+        self._is_protected = True
+        self.result = self._report_of(outcome)
+        self.obstacle = why_application_waits(self.result[0], outcome.files.sets)
