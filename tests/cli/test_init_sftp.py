@@ -108,6 +108,6 @@ def test_an_existing_system_with_a_lost_folder(run: Init, urls: list[str], tmp_p
 def test_an_old_sheet_gets_the_remedy_for_a_new_host_key(urls: list[str]) -> None:
     read, unread = given_stores(urls[:2], Dialogue())
     with pytest.raises(Unavailable) as failure:
-        from_stores._refuse_unread([read, unread], [Mock(given=read)], Mock(answering=[read.name]))
+        from_stores._refuse_unread([read, unread], [Mock(given=read)], Mock(answering=[read.name]), [], Mock(file=None))
     assert "host_key=" in failure.value.hint
     assert failure.value.hint.endswith(f"give just {read.address}")
