@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import os
 from contextlib import AbstractAsyncContextManager, suppress
 
 import httpx
@@ -60,6 +62,9 @@ class OdooService:
 
     def start(self) -> None:
         self._machine.root("systemctl start odoo")
+        self.wait_until_it_serves()
+
+    def wait_until_it_serves(self) -> None:
         for _ in Polls("Odoo's server", SLOW_S, lambda: self._machine.root("tail /var/log/odoo/*"), every=1):
             with suppress(httpx.TransportError):
                 if httpx.get(f"{self._url}/web/health", timeout=SLOW_S, trust_env=False).is_success:
@@ -68,3 +73,24 @@ class OdooService:
 
     def session(self) -> AbstractAsyncContextManager[Session]:
         return logged_in(self._url, DATABASE)
+
+    async def add_leads(self, title: str, size: int = 5000) -> dict[str, bytes]:
+        """Save three leads with an attachment each, and return the attachments by the leads' names."""
+        leads = {f"{title} {number}": os.urandom(size) for number in range(3)}
+        async with self.session() as session:
+            for name, content in leads.items():
+                await session.add_lead(name, content)
+        return leads
+
+    async def leads(self) -> dict[str, bytes]:
+        """Return the attachment of each lead, as Odoo delivers it. Odoo has to deliver its own files too."""
+        async with self.session() as session:
+            names = {each["id"]: each["name"] for each in await session.call("crm.lead", "search_read", [], ["name"])}
+            stored = [["id", ">", 0], ["store_fname", "!=", False]]  # the id includes the attachments of fields
+            shown = {}
+            for each in await session.call("ir.attachment", "search_read", stored, ["res_model", "res_id", "checksum"]):
+                content = (await session.client.get(f"/web/content/{each['id']}")).content
+                assert hashlib.sha1(content).hexdigest() == each["checksum"], each
+                if each["res_model"] == "crm.lead":
+                    shown[names[each["res_id"]]] = content
+        return shown

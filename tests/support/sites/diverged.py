@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import shutil
 import signal
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from datetime import datetime
 
 from tests.support.sites.protect_process import Site, site
+from tests.support.waiting import until
 
 FILES = '[[files]]\nname = "docs"\npath = "docs"\n'
 _WAITS = {"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)", "autovacuum": "off"}
@@ -50,6 +53,8 @@ async def diverged() -> AsyncIterator[tuple[Site, str]]:
         ((morning, _),) = await here.primary.sql("SELECT clock_timestamp()::text, pg_create_restore_point('mark')")
         await save(here, "noon")
         await stop_protection(here)
+        second = int(datetime.fromisoformat(morning).timestamp())  # a server's start is known only to the second
+        await until(lambda: int(time.time()) > second, "a start that is clearly after the morning")
 
         await server.stop("immediate")
         shutil.rmtree(server.data_dir)

@@ -137,7 +137,7 @@ async def test_the_file_brings_a_site_back_twice_despite_interruptions(place: Pa
             await until(lambda: is_reached() or killed.code is not None, "a step")  # noqa: B023
             assert killed.code is None, killed.output
             killed.kill()
-        site.database.server.kill()  # as by a reboot
+        await site.database.server.stop("immediate")  # as by a reboot
         recover = _start(site)
         await recover.wait_for_output(RUNNING)
         said = unwrapped(recover.output)

@@ -66,13 +66,13 @@ def _rehearse(company: Company) -> None:
 
 def _recover(company: Company, crm: Ledger) -> None:
     """The server is lost during uploads, together with the rented server two."""
-    key = company.server.user("cat store-key")
+    file = company.server.user("cat crm.recovery")
     with crm.uploading(then=lambda: podman("kill", company.server.name)):
         crm.order()
     podman("kill", company.rented["two"].name)
 
     new = company.machine("new")
-    new.user(f"echo {shlex.quote(key)} > store-key")
+    new.user(f"echo {shlex.quote(file)} > crm.recovery")
     new.root(f"useradd --uid {APPLICATION_UID} crm")  # the application's installation creates its user
     page = Page("docs/tutorial/recover.md", company.words)
     page.type_rest(new)

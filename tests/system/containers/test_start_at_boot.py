@@ -98,7 +98,7 @@ def test_systemd_runs_the_recovered_server_now_and_after_a_reboot(host: Host) ->
     host.run(f"threefold snapshot; systemctl stop {UNIT}")
     done = host.recover("/srv/my shop", "--production", "--reuse")
     assert (done["boot"]["unit"], done["pid"], host.own_units()) == (UNIT, host.pid(UNIT), [])
-    assert done["boot"]["text"].replace("shop", "crm") in (ROOT / "docs/tutorial/recover.md").read_text()
+    assert done["boot"]["text"].replace("shop", "crm") in (ROOT / "docs/howto/recover-step-by-step.md").read_text()
     host.run(f"systemctl stop {UNIT}; rm -r /srv/my*")
     _recover_into_debians_cluster(host)
     _keep_a_unit_of_its_own(host, _recover_in_the_console(host))

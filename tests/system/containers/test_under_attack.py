@@ -84,12 +84,12 @@ async def test_odoo_comes_back_as_it_was_before_the_attack_and_is_protected_with
     new = company.machine("new")
     _lock_out(company, new)
     odoo = _recover(company, new, saved)
-    await _check_through(odoo, saved)
+    assert await odoo.leads() == saved.leads
 
     spare = company.machine("spare")
     spare.user(f"echo {shlex.quote(new.user('cat new-store-key'))} > new-store-key")
     with company.switched_off(company.rented["two"]):
-        await _check_through(_recover(company, spare, saved, lost="two"), saved)
+        assert await _recover(company, spare, saved, lost="two").leads() == saved.leads
     podman("kill", spare.name)
 
     await _protect_again(company, new, odoo, saved)
@@ -222,20 +222,6 @@ def _recover(company: OdooCompany, machine: BareMachine, saved: Saved, lost: str
     assert "successions 0 " in machine.root("cat /var/lib/postgresql/crm/pg_wal/*.history")
     odoo.start()
     return odoo
-
-
-async def _check_through(odoo: OdooService, saved: Saved) -> None:
-    """Odoo shows each lead with its attachment, and delivers its own files too."""
-    async with odoo.session() as session:
-        names = {each["id"]: each["name"] for each in await session.call("crm.lead", "search_read", [], ["name"])}
-        stored = [["id", ">", 0], ["store_fname", "!=", False]]  # the id includes the attachments of fields
-        shown = {}
-        for each in await session.call("ir.attachment", "search_read", stored, ["res_model", "res_id", "checksum"]):
-            content = (await session.client.get(f"/web/content/{each['id']}")).content
-            assert hashlib.sha1(content).hexdigest() == each["checksum"], each
-            if each["res_model"] == "crm.lead":
-                shown[names[each["res_id"]]] = content
-    assert shown == saved.leads
 
 
 async def _protect_again(company: OdooCompany, new: BareMachine, odoo: OdooService, saved: Saved) -> None:

@@ -13,4 +13,4 @@ async def sheet(given: SheetOptions) -> None:
     async with given.open("keys") as parts:
         written = await renew_sheet_and_file(parts, given.config, given.output, sheet_to=given.to)
         content = sheet_of(given.settings, written.server, parts.clock.now())
-    given.output.report({"file": written.sheet, "recovery_file": written.file, **asdict(content)}, *written.lines)
+    given.output.report(asdict(content) | {"file": written.sheet, "recovery_file": written.file}, *written.lines)

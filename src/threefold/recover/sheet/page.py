@@ -87,7 +87,7 @@ class Sheet:
     ``files`` holds the name and the path of each set. ``postgresql`` is the major version, if it is known. ``release``
     has the steps that free waiting commits without Threefold. ``desk`` is the address of the emergency desk.
     ``attack`` says what the stores keep against the site's keys, and is empty if they were not asked. ``has_servers``
-    says that a store is an SFTP server.
+    says that a store is an SFTP server. ``file`` names the recovery file, where one command can take all steps.
     """
 
     system: str
@@ -103,6 +103,7 @@ class Sheet:
     attack: str = ""
     survives_attack: bool | None = None
     has_servers: bool = False
+    file: str = ""
 
 
 def title_of(system: str) -> str:
@@ -125,7 +126,8 @@ def to_html(sheet: Sheet) -> str:
 <header><h1>{title}</h1>
 <p>Threefold protects {_contents(sheet)} Print this sheet, and keep it away from the site. It has no secret.
 Written on {sheet.date}.</p></header>
-{"" if sheet.postgresql else _INCOMPLETE}{_desk(sheet)}<h2>1. Fetch the passphrase and the keys of two stores</h2>
+{"" if sheet.postgresql else _INCOMPLETE}{_desk(sheet)}{_with_file(sheet)}
+<h2>1. Fetch the passphrase and the keys of two stores</h2>
 <table>
 <tr><th>What</th><th>Where it is kept, and who has it</th></tr>
 <tr><td><b>The recovery passphrase</b><br><small>or two shares, if you have any</small></td><td class="blank"></td></tr>
@@ -174,6 +176,17 @@ def _desk(sheet: Sheet) -> str:
     return (
         f"<p><b>The emergency desk is at {escape(sheet.desk)}</b> and works without the site. Before the recovery, "
         "have a colleague open an incident there, move the calls and tell the customers.</p>\n"
+    )
+
+
+def _with_file(sheet: Sheet) -> str:
+    if not sheet.file:
+        return ""
+    return (
+        f"<h2>With the recovery file</h2>\n<table><tr><td>Install Threefold and the application on a new machine. Copy "
+        f"<b>{escape(sheet.file)}</b> there, and type <code>sudo threefold recover</code>. It asks for the passphrase. "
+        '<b>Steps 1 to 3 are needed only without that file.</b></td><td class="blank"><small>Where the file is '
+        "kept:</small></td></tr></table>\n"
     )
 
 

@@ -115,6 +115,7 @@ def sheet_of(settings: Settings, facts: ServerFacts, now: datetime) -> Sheet:
         attack=survival.text if survival else "",
         survives_attack=survival.survives if survival else None,
         has_servers=any(store.kind.has_keeper for store in settings.store),
+        file="" if in_image() else local_files.recovery_file(settings.system.name),
     )
 
 
