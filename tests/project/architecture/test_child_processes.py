@@ -8,6 +8,7 @@ from tests.support import ROOT
 OTHER_PROGRAMS = {
     "threefold/cli/alerts/change.py",
     "threefold/cli/service/package.py",
+    "threefold/recover/machine/clusters.py",
     "threefold/recover/machine/offer.py",
     "threefold/recover/replay/selected_databases.py",
     "threefold/recover/server_settings/server_files.py",
@@ -23,6 +24,7 @@ OTHER_PROGRAMS = {
     "threefold/postgres/server/control.py",
     "threefold/postgres/server/process.py",
     "threefold/postgres/server/single_user.py",
+    "threefold/host/recovering/packages.py",
     "threefold/host/systemd/account.py",
     "threefold/host/systemd/database_cluster.py",
     "threefold/host/systemd/sudo.py",

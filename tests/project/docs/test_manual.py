@@ -100,7 +100,7 @@ def test_a_lost_block_and_a_script_of_another_host_are_reported() -> None:
 
 def test_the_generated_reference_has_commands_options_and_requests() -> None:
     commands = pages.with_generated((ROOT / "docs/reference/cli.md").read_text())
-    assert re.search(r"### threefold recover\n[^#]*\| `--into DIR` \|[^#]*```sh\nthreefold recover ", commands)
+    assert re.search(r"### threefold recover\n[^#]*\| `--into DIR` \|[^#]*```sh\nsudo threefold recover ", commands)
     assert "### threefold keys rotate\n" in commands
     requests = generated.requests()
     assert "| `POST /{kind}/{id}/answers` | queries, requests |" in requests

@@ -30,7 +30,7 @@ from threefold.health.alerts.channel_kinds import CHANNEL_KEYS
 from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.dialogue import Dialogue
-from threefold.host.init.from_stores.from_file import OpenedFile, give_secrets, stores_of_file, vouches_for
+from threefold.host.init.from_stores.from_file import UnlockedFile, give_secrets, stores_of_file, vouches_for
 from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
 from threefold.host.init.from_stores.newer_stores import NewerStore, newer_stores, with_asked_key, with_known_key
@@ -85,7 +85,7 @@ class FromStoresChoices:
     for_drill: bool = False
     desk: str = ""  # the address of an emergency desk that the user vouches for
     as_of: str | None = None  # as it was typed
-    file: OpenedFile | None = None
+    file: UnlockedFile | None = None
     only: str | None = None  # with a file: the user accepts that only this store is read
     more_files: Mapping[str, str] = field(default_factory=dict)  # for the new folder, by their names
 
@@ -158,7 +158,7 @@ def with_file(request: FromStoresChoices, path: Path | None, dialogue: Dialogue)
             if not retries:
                 raise
             dialogue.say("; ".join(filter(None, (error.message, error.hint))))
-    return replace(request, name=content.system, file=OpenedFile(path, locked.written_at, content, keyring, opener))
+    return replace(request, name=content.system, file=UnlockedFile(path, locked.written_at, content, keyring, opener))
 
 
 @asynccontextmanager

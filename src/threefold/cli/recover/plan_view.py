@@ -14,7 +14,7 @@ from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.terminal_format import moment
 from threefold.features.drill.stored_estimate import StoredEstimate
-from threefold.host.recovering.whole_plan import WholePlan
+from threefold.host.recovering.machine_plan import MachinePlan
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import together
 from threefold.recover.sheet.printed import file_sets
@@ -31,7 +31,7 @@ class PlanView:
 
     given: RecoverOptions
     settings: Settings
-    plan: WholePlan
+    plan: MachinePlan
     into: Path | None
     port: int
     read: Sequence[str]

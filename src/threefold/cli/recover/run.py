@@ -1,4 +1,4 @@
-"""`threefold recover`: decides between the whole recovery from a file (whole.py), and the one step with settings."""
+"""`threefold recover`: decides between the whole recovery from a file (all_steps.py), and the one step with settings."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from threefold.cli.recover.recovery_terminal import RecoveryTerminal
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.hidden_objects import watching_for_an_attack
 from threefold.cli.shared.options import CONFIG
+from threefold.host.recovering.machine_plan import WholeRecovery
 from threefold.host.recovering.recovery_steps import take_recovery_steps
-from threefold.host.recovering.whole_plan import WholeRecovery
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.installation import in_image, systemd_runs
@@ -40,7 +40,7 @@ def recover(given: RecoverOptions) -> None:
         raise BadInput(f"cannot use {option} with a recovery file", hint=f"first get the settings alone: {by_steps}")
     if in_image():
         raise BadInput("a container cannot take all steps of a recovery", hint=f"take them one by one: {by_steps}")
-    from threefold.cli.recover.whole import recover_whole  # noqa: PLC0415 - a slow import
+    from threefold.cli.recover.all_steps import recover_whole  # noqa: PLC0415 - a slow import
 
     recover_whole(given, file, _folder(given))
 

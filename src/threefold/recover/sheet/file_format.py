@@ -48,7 +48,7 @@ copy this file there, and type:  sudo threefold recover FILE
 
 
 @dataclass(frozen=True, slots=True)
-class StoreAccess:
+class StoreEntry:
     """How a store is reached.
 
     ``table`` is its [[store]], whose references name files of the old machine. ``login`` has what these references
@@ -70,7 +70,7 @@ class RecoveryFile:
     """
 
     system: str
-    stores: tuple[StoreAccess, ...]
+    stores: tuple[StoreEntry, ...]
     tables: dict[str, Any] = field(default_factory=dict)
     secrets: dict[str, str] = field(default_factory=dict, repr=False)
     owners: tuple[str, ...] = ()

@@ -20,7 +20,7 @@ from threefold.kernel.crypto.sealed_document import nonce_from
 from threefold.kernel.disk.atomic_file import READABLE, owner_of, replace_file
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.parsing import text_file
-from threefold.recover.sheet.file_format import RecoveryFile, StoreAccess, to_text
+from threefold.recover.sheet.file_format import RecoveryFile, StoreEntry, to_text
 from threefold.recover.sheet.reaching_stores import disk_of, stores_on_sheet, trusted_for
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.alerts_section import REFERENCE_PREFIXES
@@ -65,15 +65,15 @@ def write_recovery_file(
     return file
 
 
-def _access(settings: Settings, store: Store) -> StoreAccess:
+def _access(settings: Settings, store: Store) -> StoreEntry:
     """Read what opens a store. A disk gets a new key from the machine that serves it. Raises BadInput, Refused."""
     if disk := disk_of(settings, store):
-        return StoreAccess({"name": store.name, "folder": str(disk.resolve())})
+        return StoreEntry({"name": store.name, "folder": str(disk.resolve())})
     login = dict.fromkeys(store.references, "")
     if not lacks_credentials(settings, store):
         login = {key: settings.secret(reference) for key, reference in store.references.items()}
     table = store.model_dump(mode="json", exclude_defaults=True, exclude={"replaces", "ca_file"})
-    return StoreAccess(table, login, trusted_for(settings, store))
+    return StoreEntry(table, login, trusted_for(settings, store))
 
 
 def _secrets(settings: Settings) -> Iterator[tuple[str, str | None]]:
@@ -142,7 +142,7 @@ def record_new_opener(settings: Settings) -> bool:
     return recorded is not None
 
 
-def _of_store(access: StoreAccess) -> dict[str, str]:
+def _of_store(access: StoreEntry) -> dict[str, str]:
     """Return the essentials of one store, by the words for them."""
     table = access.table
     name = table["name"]

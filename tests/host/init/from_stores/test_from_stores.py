@@ -13,7 +13,7 @@ import pytest
 
 from tests.support.sites.lost_site import sheet_commands
 from tests.support.storage.memory import MemoryStore
-from threefold.cli.store import hidden_objects
+from threefold.cli.shared import hidden_objects
 from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores import given as disks
 from threefold.host.init.from_stores.given import given_stores

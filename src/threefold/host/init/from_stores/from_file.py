@@ -26,14 +26,14 @@ from threefold.host.init.from_stores.waiting_settings import give, waiting_setti
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput
-from threefold.recover.sheet.file_format import RecoveryFile, StoreAccess
+from threefold.recover.sheet.file_format import RecoveryFile, StoreEntry
 from threefold.settings.no_credentials import store_argument
 from threefold.settings.sections.store_section import Store, problem_in
 from threefold.settings.sections.toml_tables import KeyPath, Tables, dotted
 
 
 @dataclass(frozen=True, slots=True)
-class OpenedFile:
+class UnlockedFile:
     """A recovery file, with the ``opener`` that has opened it and the master keys of its time."""
 
     path: Path
@@ -76,7 +76,7 @@ def _named(given: GivenStore, name: str) -> GivenStore:
     return replace(given.changed(name=name), is_named=True)
 
 
-def _remote(access: StoreAccess, dialogue: Dialogue) -> GivenStore:
+def _remote(access: StoreEntry, dialogue: Dialogue) -> GivenStore:
     """Return a store elsewhere, with its key. Raises BadInput."""
     try:
         store = Store.model_validate(access.table)

@@ -40,10 +40,10 @@ from threefold.host.init.from_stores.given import serving_disks, stopped_disks
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.init.from_stores.waiting_settings import waiting_settings
 from threefold.host.recovering.files_step import FilesOutcome
+from threefold.host.recovering.machine_plan import WholeRecovery, make_way, plan_machine, services_of
 from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.recovering.recovery_steps import RecoveryOutcome, resume_server, take_recovery_steps
 from threefold.host.recovering.start_at_boot import present_boot
-from threefold.host.recovering.whole_plan import WholeRecovery, make_way, plan_whole, services_of
 from threefold.host.systemd.systemctl import systemctl
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
@@ -172,7 +172,7 @@ class _WholeRun:
         given = self._options()
         async with serving_disks(stopped_disks(self._settings), SystemClock()), given.open("recover") as parts:
             plan, estimate = await asyncio.gather(
-                plan_whole(parts, self._record.owners, self._into, self._port), estimate_from_stores(parts)
+                plan_machine(parts, self._record.owners, self._into, self._port), estimate_from_stores(parts)
             )
         self._server = plan.server
         how = "starts again at once, as services of systemd"

@@ -67,7 +67,7 @@ class WholeRecovery:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class WholePlan:
+class MachinePlan:
     """What the command has found, and will change besides the database and the files.
 
     ``leader`` is the last report of the old site, and ``is_alive`` says that this site still protects its database.
@@ -83,13 +83,13 @@ class WholePlan:
     missing_users: Sequence[str]
 
 
-async def plan_whole(parts: Components, owners: Sequence[str], into: Path, port: int) -> WholePlan:
+async def plan_machine(parts: Components, owners: Sequence[str], into: Path, port: int) -> MachinePlan:
     """Look at the stores and at this machine, and change nothing. Raises ThreefoldError."""
     server, leader, is_alive = await asyncio.gather(
         facts_of_stores(parts), read_leader(parts.stores, parts.keyring), _is_alive(parts)
     )
     on_port = [each for each in debian_clusters() if each.port == str(port) and not each.has_folder(into)]
-    return WholePlan(
+    return MachinePlan(
         server=server,
         leader=leader,
         is_alive=is_alive,
@@ -136,7 +136,7 @@ def services_of(owners: Sequence[str]) -> list[str]:
     return sorted(found)
 
 
-def make_way(plan: WholePlan, settings: Settings, note: Callable[[str], None]) -> None:
+def make_way(plan: MachinePlan, settings: Settings, note: Callable[[str], None]) -> None:
     """Install the packages, and stop what must not run during the recovery. Raises ThreefoldError."""
     if plan.packages:
         install_packages(settings, plan.server, note)
