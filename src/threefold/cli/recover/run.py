@@ -1,4 +1,4 @@
-"""`threefold recover`: decides between the whole recovery from a file (all_steps.py), and the one step with settings."""
+"""`threefold recover`: chooses between all steps from a recovery file (all_steps.py), and the one with settings."""
 
 from __future__ import annotations
 
