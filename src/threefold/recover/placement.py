@@ -23,12 +23,14 @@ from threefold.kernel.disk.atomic_file import READABLE, replace_file
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import NoProgress, Progress
+from threefold.kernel.parsing.json_records import to_json
 from threefold.postgres.binaries import account
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import CHOSEN_END, History, history_name, parse_history
 from threefold.protect.production.recovery_marks import recovery_mark
 from threefold.recover.conf_overrides import HISTORY_MARKS, REPLAYING
 from threefold.recover.files.files_moment import moment_of
+from threefold.recover.files.last_saves import LastSaves, last_saves
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, SavedVerdict, editing_marker, read_marker
 from threefold.recover.machine.indexes import IndexRebuild
@@ -98,6 +100,7 @@ class Placement:
     # `place` sets these.
     record: ServerRecord | None = field(default=None, init=False)  # the old server's settings at the target
     rest: RestOfLog | None = field(default=None, init=False)  # None if all of the log is in place
+    _last_saves: dict[str, LastSaves] = field(default_factory=dict, init=False)
 
     async def place(self) -> tuple[int, Replay]:
         """Write the snapshot and the WAL into the folders, and choose the settings that the target had.
@@ -307,6 +310,9 @@ class Placement:
         """
         self._write_history_marks(plan, replay)
         if self.request.files:
+            with disk_errors(self.request.into):
+                pg_wal = replay.destination.into / "pg_wal"
+                self._last_saves = last_saves(self.search, plan, replay.stop, pg_wal, self.progress.notes)
             pending = self._pending_files(plan, replay.stop)
             with disk_errors(self.request.into), editing_marker(replay.destination.into) as marker:
                 marker.files_if_used = pending
@@ -355,6 +361,7 @@ class Placement:
             reuse=self.request.reuse,
             stores_as_of=self.request.stores_as_of,
             recovery=origin.result().server if origin else "",
+            last_saves=to_json(self._last_saves),
         )
 
     def moment(self, plan: ReplayPlan, stop: StopPoint) -> Moment:

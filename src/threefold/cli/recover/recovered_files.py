@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from rich.markup import escape
 
@@ -17,12 +17,24 @@ from threefold.kernel.installation import in_image
 from threefold.kernel.output.words import plural, shown_path, size
 from threefold.postgres.server.pid_file import postmaster_of
 from threefold.protect.files.restoring.restore_result import unstored_lines
+from threefold.protect.files.rows.lacking_files import LackCause
 from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.recover.files.files_request import RecoveredSet
+from threefold.recover.files.recovered_rows import CheckedRows
 from threefold.recover.sheet.machine_steps import IN_COMPOSE_HOWTO, compose_up
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
 from threefold.storage.files.file_version import time_of
+
+_MAX_NAMED: Final = 5
+_CAUSES: Final = {
+    LackCause.NEVER_RETURNED: "the upload had never returned, so this is no loss",
+    LackCause.UNPROTECTED: "lost, because the save did not wait for the stores at that time",
+    LackCause.MISSING_BEFORE: "missing before the disaster too",
+    LackCause.NOT_IN_SET: "not protected, because the path is excluded or outside the set",
+    LackCause.UNKNOWN: "the stores do not show why, so this may be a loss",
+}
+_UNLESS_GUARD: Final = ", unless the old server worked on without the stores, which max_wait allows"
 
 
 def files_facts(files: FilesOutcome) -> list[dict[str, Any]]:
@@ -40,6 +52,7 @@ def files_facts(files: FilesOutcome) -> list[dict[str, Any]]:
             **(each.restored.facts() if each.restored else {}),
             "not_stored": [{"path": path, "reason": reason} for path, reason, _ in each.unstored],
             **each.doubts.facts(),
+            "rows": each.rows.facts() if each.rows else None,
             "notes": [*each.doubts.notes, *each.notes],
         }
         for each in files.sets
@@ -49,7 +62,28 @@ def files_facts(files: FilesOutcome) -> list[dict[str, Any]]:
 def files_lines(files: FilesOutcome) -> list[str]:
     """Return the text of the result, with some lines for each set."""
     sets = _without_repeated_notes(files.sets)
-    return [line for each in sets for line in (*_set_lines(each), *_retired_lines(files, each))]
+    return [line for each in sets for line in (*_set_lines(each), *_row_lines(each.rows), *_retired_lines(files, each))]
+
+
+def _row_lines(rows: CheckedRows | None) -> list[str]:
+    """Say whether each row has its file, and name the first lacking files of each cause."""
+    if rows is None:
+        return []
+    lines = []
+    for cause, count in rows.counts.items():
+        named = [path for path, own in rows.lacking.items() if own is cause][:_MAX_NAMED]
+        names = ", ".join(named) + (" and others; --json lists them" if count > len(named) else "")
+        is_loss = cause is not LackCause.NEVER_RETURNED
+        why = _CAUSES[cause] + (_UNLESS_GUARD if rows.has_limit and not is_loss else "")
+        text = escape(f"rows lack {plural(count, 'file')}{f' ({names})' if named else ''}: {why}")
+        lines.append(f"  [yellow]{text}[/]" if is_loss else f"  {text}")
+    if rows.error:
+        lines.append(f"  a drill compares the rows with these files; now that failed: {escape(rows.error)}")
+    elif not rows.is_complete:
+        lines.append(f"  {plural(rows.rows, 'row')} compared with their files in the time; a drill compares all")
+    elif rows.rows and not lines:
+        lines.append(f"  each row has its file ({rows.rows:,} compared)")
+    return lines
 
 
 def _retired_lines(files: FilesOutcome, found: RecoveredSet) -> list[str]:

@@ -21,8 +21,9 @@ from threefold.kernel.output.words import plural, size
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of
 from threefold.protect.files.restoring.files_doubts import gap_notes
 from threefold.protect.files.restoring.files_restore import restore_files
+from threefold.protect.files.rows.lacking_files import LACKING_HINT, Lacking, lacking_in, read_lacking
 from threefold.protect.files.rows.referenced_set import ReferencedSet
-from threefold.protect.files.rows.references import Findings, ReferencedFolder, check_references
+from threefold.protect.files.rows.references import OWNERS_SEARCH_PATH, Findings, ReferencedFolder, check_references
 from threefold.protect.files.rows.row_queries import has_tables
 from threefold.protect.files.sources.holes import FileNamer, space_of
 from threefold.storage.files.catalogue import open_catalogue
@@ -32,21 +33,12 @@ from threefold.storage.files.file_version import Kind, shown
 RECOVERY_HINT: Final = (
     "`threefold status` shows whether the agent stores them; `threefold verify --deep` checks the stores"
 )
-ROWS_HINT: Final = (
+_ROWS_HINT: Final = (
     "if production has these files, see `threefold status` and `exclude` in [[files]]; if not, bring them back with "
     "`threefold files restore`, or leave their rows out in `references`"
 )
 _NAMED: Final = 5
 _VERSIONS_AT_ONCE: Final = 5000
-# The search_path of the database's owner, in place of that of the drill's role.
-_SEARCH_PATH: Final = """\
-SELECT set_config('search_path', replace(coalesce((
-    SELECT substr(line, 13) FROM pg_db_role_setting, unnest(setconfig) line
-    WHERE starts_with(line, 'search_path=') AND setrole IN (0, datdba) AND setdatabase IN (0, d.oid)
-    ORDER BY setrole = 0, setdatabase = 0 LIMIT 1), (
-    SELECT setting FROM pg_file_settings WHERE name = 'search_path' AND applied), '"$user", public'),
-    '"$user"', datdba::regrole::text), false)
-FROM pg_database d WHERE datname = current_database()"""
 
 
 async def load_of(sets: Sequence[ReferencedSet]) -> FileLoad:
@@ -78,6 +70,13 @@ class DrilledFiles:
     log: StepLog
     results: dict[str, FileSetResult] = field(default_factory=dict)
     unmatched: list[str] = field(default_factory=list)
+    _lacking: dict[str, Lacking] = field(default_factory=dict)  # by set
+    _faulty: list[Findings] = field(default_factory=list)
+
+    @property
+    def rows_hint(self) -> str:
+        """Advise on the rows that `compare` has found without their files."""
+        return LACKING_HINT if all(each.are_all_lost for each in self._faulty) else _ROWS_HINT
 
     async def recover(self, each: ReferencedSet, moment: Moment) -> DrillCheck:
         name, target = f"Recovery of the set {each.name}", self.folder / each.name
@@ -87,6 +86,7 @@ class DrilledFiles:
                 doubt, chosen = catalogue.incomplete(moment), catalogue.select(moment)
                 done = await restore_files(each.stores, catalogue, chosen, target, _Unrecorded(self.log), sync=False)
                 gaps = gap_notes(catalogue, moment)
+                self._lacking[each.name] = lacking_in(catalogue.summary.notices.values()) | read_lacking(each.lacking)
         except NotFound:
             return DrillCheck(name, passed=False, detail="the stores have none of its files")
         self.results[each.name] = FileSetResult(each.name, each.source, done.files, done.size)
@@ -108,23 +108,25 @@ class DrilledFiles:
     async def compare(self, each: ReferencedSet, copy: DrillCopy) -> DrillCheck | None:
         """Check a set's recovered files against the rows of the copy that refer to them.
 
-        Returns None for keys, code or a single file without a query: no row refers to them. Raises BadInput.
+        Returns None for settings, keys, code or a single file without a query: no row refers to them. Raises BadInput.
         """
         name, target = f"References of the set {each.name}", self.folder / each.name
         if each.references is None or each.database is None:
-            needs_query = each.may_have_rows and not target.is_file()
+            needs_query = each.needs_query(target)
             return DrillCheck(name, None, "the set has no `references` in [[files]]") if needs_query else None
         databases = await _databases_of(each, copy)
         self.log.step("check-files", f"comparing the files of {each.name} with their rows", unit="files")
-        found, folder = Findings(), ReferencedFolder(target, each.source)
+        found, folder = Findings(), ReferencedFolder(target, each.source, lacking=self._lacking[each.name])
         for database in databases:
             async with copy.session(database) as connection:
-                await connection.execute(_SEARCH_PATH)
+                await connection.execute(OWNERS_SEARCH_PATH)
                 prefix = prefix_of(each.database, database)
                 own = await check_references(
                     connection, each.name, each.references, folder, advance=self.log.advance, prefix=prefix
                 )
             found.include(own)
+        if found.faults:
+            self._faulty.append(found)
         self.unmatched += [f"{each.name}/{example}" for example in found.examples]
         result = self.results[each.name] = replace(
             self.results[each.name],

@@ -18,6 +18,7 @@ from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.protect.applications.acceptance import meaningless, quoted
 from threefold.protect.components import Components
+from threefold.protect.files.rows.lacking_files import lacking_file, read_lacking
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import all_excluded, withheld
 from threefold.protect.reports.files_beacon import AgentStatus, FilesProblemKind, SetStatus, find_agent
@@ -100,7 +101,8 @@ async def _check_set(
         ]
     if dsn and (rows := row_source(files, settings)):
         here = root if survey else None
-        findings += await check_queries(files.name, rows, dsn, here, files.follow)
+        lacking = read_lacking(lacking_file(settings.folder, settings.system.name, files.name))
+        findings += await check_queries(files.name, rows, dsn, here, files.follow, lacking)
     return findings, (survey, status) if survey else None
 
 

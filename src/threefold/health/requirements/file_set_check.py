@@ -30,6 +30,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.applications.database_pattern import is_pattern
+from threefold.protect.files.rows.lacking_files import LACKING_HINT, Lacking
 from threefold.protect.files.rows.references import (
     Connection,
     ReferencedFolder,
@@ -280,11 +281,16 @@ def _count_watches(found: FolderSurvey, status: SetStatus | None) -> tuple[int, 
 
 
 async def check_queries(
-    name: str, rows: RowSource, dsn: str, root: Path | None, follow: tuple[str, ...] = ()
+    name: str,
+    rows: RowSource,
+    dsn: str,
+    root: Path | None,
+    follow: tuple[str, ...] = (),
+    lacking: Lacking | None = None,
 ) -> list[Finding]:
     """Check a set's query in each of its databases, as `check_query` does in one."""
     if not is_pattern(rows.database):
-        return [await check_query(name, rows.references, dsn, rows.database, root, follow)]
+        return [await check_query(name, rows.references, dsn, rows.database, root, follow, lacking=lacking)]
     title = f"references of {name}"
     try:
         databases = await databases_of(dsn, rows)
@@ -299,20 +305,31 @@ async def check_queries(
     found = []
     for database in databases:
         links = tuple(each.removeprefix(f"{database}/") for each in follow if each.startswith(f"{database}/"))
-        one = await check_query(name, rows.references, dsn, database, root / database if root else None, links)
+        own = {path.removeprefix(f"{database}/"): cause for path, cause in (lacking or {}).items()}
+        one = await check_query(
+            name, rows.references, dsn, database, root / database if root else None, links, lacking=own
+        )
         found.append(replace(one, id=f"{one.id}/{database}", cause=f"in {database}: {one.cause}"))
     return found
 
 
 async def check_query(
-    name: str, query: str, dsn: str, database: str, root: Path | None, follow: tuple[str, ...] = ()
+    name: str,
+    query: str,
+    dsn: str,
+    database: str,
+    root: Path | None,
+    follow: tuple[str, ...] = (),
+    *,
+    lacking: Lacking | None = None,
 ) -> Finding:
     """Check that the query in a set's `references` runs on the primary.
 
-    With ``root``, also look there for the files that the query's first rows refer to.
+    With ``root``, also look there for the files that the query's first rows refer to. ``lacking`` has those that rows
+    lacked at a recovery.
     """
     title = f"references of {name}"
-    folder = None if root is None else ReferencedFolder(root, follow=follow)
+    folder = None if root is None else ReferencedFolder(root, follow=follow, lacking=lacking or {})
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:
@@ -368,6 +385,8 @@ async def _run_query(
     if not found.faults:
         return Severity.OK, cause, ""
     remedy = "correct `path` or `references` in [[files]], or restore these files: a drill fails without them"
+    if found.are_all_lost:
+        remedy = LACKING_HINT
     if ReferenceFault.OUTSIDE in found.faults:
         remedy = f"if these files are behind a link, add it to `follow` in [[files]]; otherwise {remedy}"
     return Severity.WARNING, f"{cause}: {', '.join(found.examples)}", remedy

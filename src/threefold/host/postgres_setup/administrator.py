@@ -126,7 +126,7 @@ class Administrator:
     def lacks_password(self, primary: ExistingPrimary) -> bool:
         """Whether the server asks for a password, and none was found."""
         try:
-            self._connect(primary).close()
+            self.connect(primary).close()
         except psycopg.Error as error:
             return error.pgconn is not None and error.pgconn.needs_password
         except ThreefoldError:  # the session reports it
@@ -371,8 +371,9 @@ class Administrator:
         finally:
             connection.close()
 
-    def _connect(self, primary: ExistingPrimary) -> _Connection:
-        return self._peer(primary) or self._by_password(primary)
+    def connect(self, primary: ExistingPrimary, database: str = "") -> _Connection:
+        """Log in without asking for a password. Call it from the event loop's thread. Raises psycopg.Error."""
+        return self._peer(primary, database) or self._by_password(primary, database)
 
     def _parameters(self, primary: ExistingPrimary) -> dict[str, str]:
         shared = {name: value for name, value in primary.parameters.items() if name not in _OWN_LOGIN}

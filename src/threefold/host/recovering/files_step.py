@@ -11,7 +11,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequenc
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Final
 
+from threefold.host.recovering.rows_step import RowsStep, missing_before
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.remedy import FreeText, Remedy
@@ -28,6 +30,8 @@ from threefold.settings.sections.sections import Settings
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.stores.store import ObjectStore
+
+_BEACON_WAIT_S: Final = 1.0  # for the agents' beacons, which are asked for at the start of the recovery
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,15 +74,22 @@ class FilesOutcome:
 
 @asynccontextmanager
 async def files_recovery(
-    parts: Components, request: FilesRequest, only: str | None, *, later: bool = False
+    parts: Components, request: FilesRequest, only: str | None, superuser: Callable[[], str], *, later: bool = False
 ) -> AsyncIterator[Callable[[Progress, Callable[[FilesOutcome], None]], Awaitable[FilesOutcome]]]:
     """Yields the function that recovers the files. It raises no error, which would hide the database's recovery.
 
     The sets are listed in the background, so that a system without files does not wait for that. ``later``: large
     sets follow the application's start. The function's second argument is called before the sets that follow.
+    At the end, the rows are compared with the files, if possible with the login of ``superuser``.
     """
     stores = only_store(parts.stores, only)
     listing = asyncio.create_task(stored_sets(stores, parts.clock))
+    missed = asyncio.create_task(missing_before(parts, stores))
+
+    async def check_rows(sets: list[RecoveredSet], progress: Progress) -> None:
+        await asyncio.wait([missed], timeout=_BEACON_WAIT_S)
+        step = RowsStep(parts, request.data_dir, superuser(), missed.result() if missed.done() else {})
+        await step.run(sets, progress)
 
     async def run(progress: Progress, on_start: Callable[[FilesOutcome], None]) -> FilesOutcome:
         clock = parts.clock
@@ -104,6 +115,7 @@ async def files_recovery(
                 progress=progress,
                 outlines=outlines,
                 before_later=before_later,
+                check_rows=check_rows,
             )
             held = await asyncio.to_thread(_update_holds, parts.settings, request.data_dir, sets)
         except ThreefoldError as error:
@@ -116,7 +128,7 @@ async def files_recovery(
         async with reading_outlines(parts, stores) if later else nullcontext() as outlines:
             yield run
     finally:
-        await cancel_and_wait(listing)
+        await cancel_and_wait(listing, missed)
 
 
 @asynccontextmanager

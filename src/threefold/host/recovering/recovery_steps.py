@@ -130,8 +130,8 @@ async def _recover_all(
     async with (
         opening as opened,
         without_rolled_back(opened, only, is_latest=order.is_latest) as (parts, store_notes),
-        files_recovery(parts, order.files, only, later=order.files_later) as recover_files,
         _reading_superuser(parts, only) as superuser,
+        files_recovery(parts, order.files, only, superuser, later=order.files_later) as recover_files,
     ):
         if order.only_if_lost:
             await refuse_during_switch(parts, folder)
@@ -233,8 +233,8 @@ async def _restore_remaining(
     only = order.database.only
     earlier = read_marker(folder)
     async with (
-        files_recovery(parts, order.files, only, later=order.files_later) as recover_files,
         _reading_superuser(parts, only) as superuser,
+        files_recovery(parts, order.files, only, superuser, later=order.files_later) as recover_files,
     ):
 
         def outcome(files: FilesOutcome) -> RecoveryOutcome:

@@ -4,7 +4,8 @@ Layouts, the same in PostgreSQL 15 to 18 (access/xact.h, access/xlog_internal.h,
 data follows its header after an optional origin (3 bytes), an optional top-level transaction id (5 bytes) and the
 data's own length (2 or 5 bytes):
 
-    end of a transaction    time i64, in microseconds since 2000, ...
+    end of a transaction    time i64, in microseconds since 2000, flags u32, then by flag: database (8 bytes), the
+                            number of subtransactions i32 and their ids, ...
     restore point           the same, then the name, 64 bytes
     PREPARE TRANSACTION     at 16 the time, as above
     checkpoint              at 24 the next transaction id u64; at 64 its start time i64, in seconds since 1970
@@ -15,6 +16,7 @@ without a commit. So only the pages that have such a record are parsed (page_sea
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -53,6 +55,7 @@ _OF_TRANSACTIONS: Final = {
     0x40: TimedKind.ABORT,
 }
 _HAS_INFO: Final = 0x80  # XLOG_XACT_HAS_INFO
+_HAS_DATABASE, _HAS_SUBTRANSACTIONS = 0x01, 0x02  # among the flags that follow then
 _TYPES: Final = (
     *((_RM_XACT, info | flag) for info in _OF_TRANSACTIONS for flag in (0, _HAS_INFO)),
     *((_RM_XLOG, info) for info in (*_CHECKPOINTS, _RESTORE_POINT)),
@@ -75,6 +78,7 @@ class TimedRecord:
     next_xid: int = 0
     xid: int = 0
     shutdown: bool = False
+    subtransactions: tuple[int, ...] = ()  # those of a commit
 
 
 def timed_records(
@@ -157,4 +161,14 @@ def timed(whole: WholeRecord) -> TimedRecord | None:
         return None
     name = data[8 : 8 + _NAME_BYTES].partition(b"\0")[0] if kind is TimedKind.RESTORE_POINT else b""
     next_xid = int.from_bytes(data[_CHECKPOINT_NEXT_XID], "little") if checkpoint else 0
-    return TimedRecord(kind, time, record.start, record.end, name, next_xid, whole.xid, checkpoint and not record.info)
+    is_shutdown = checkpoint and not record.info
+    children = _subtransactions(data) if kind is TimedKind.COMMIT and record.info & _HAS_INFO else ()
+    return TimedRecord(kind, time, record.start, record.end, name, next_xid, whole.xid, is_shutdown, children)
+
+
+def _subtransactions(data: bytes) -> tuple[int, ...]:
+    """Read the ids of the subtransactions from the main data of a commit record that has flags."""
+    flags = int.from_bytes(data[8:12], "little")
+    at = 20 if flags & _HAS_DATABASE else 12
+    count = int.from_bytes(data[at : at + 4], "little") if flags & _HAS_SUBTRANSACTIONS else 0
+    return struct.unpack_from(f"<{count}I", data, at + 4) if 0 < 4 * count <= len(data) - at - 4 else ()

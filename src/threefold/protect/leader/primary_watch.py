@@ -476,4 +476,5 @@ class PrimaryWatch:
             agents=self._agents,
             guard=self._guard,
             started=self._started,
+            files_confirmed=self._lags.confirmed,
         )

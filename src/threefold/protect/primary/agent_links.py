@@ -100,10 +100,12 @@ class AgentLags:
 
     def __init__(self) -> None:
         self._behind: dict[str, tuple[int, float]] = {}  # by agent: a position that it lacks, and since when
+        self.confirmed: dict[str, int] = {}  # by agent, also one that has left: the last position that it has confirmed
 
     def observe(self, senders: Sequence[WalSender], now: float) -> dict[str, float]:
         """Take in the primary's WAL senders, and return for how many seconds each lagging files agent is behind."""
         flushed = {each.name: each.flushed for each in senders if each.flushed is not None}
+        self.confirmed = self.confirmed | {name: at for name, at in flushed.items() if name.startswith(FILES_STANDBY)}
         ours = max((each.flushed or 0 for each in senders if each.ours), default=0)
         lacking = {name: mark for name, mark in self._behind.items() if flushed.get(name, mark[0]) < mark[0]}
         self._behind = {

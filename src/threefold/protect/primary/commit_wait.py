@@ -100,6 +100,7 @@ class CommitReport:
     agents: tuple[AgentLink, ...] | None = None  # the connected files agents; None: unknown
     guard: str | None = None  # see `PrimaryState`; None: not reported
     started: str = ""  # the start of the primary's postmaster, which tells it from its clones; "": unknown
+    files_confirmed: Mapping[str, int] = field(default_factory=dict)  # see `AgentLags.confirmed`
 
 
 @dataclass(frozen=True, slots=True)

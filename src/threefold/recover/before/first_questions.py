@@ -115,6 +115,7 @@ def protected_server(parts: Components, *, by_stores: bool = True, follows_sourc
             return None  # the recovery reads the log with the same key, and reports the error
         if leader is None:
             return None
+        commits = leader.commits or CommitReport()
         return LeaderReport(
             (leader.epoch, leader.beat),
             datetime.fromisoformat(leader.at),
@@ -129,6 +130,8 @@ def protected_server(parts: Components, *, by_stores: bool = True, follows_sourc
             commits_wait=_commits_wait(leader),
             may_spool=parts.settings.failover.without_quorum == "spool",
             follows_source=follows_source,
+            files_confirmed=commits.files_confirmed,
+            unawaited_agents=frozenset(each.name for each in commits.agents or () if not each.awaited),
         )
 
     async def answering() -> str:

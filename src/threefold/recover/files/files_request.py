@@ -14,6 +14,8 @@ from pathlib import Path
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.protect.files.restoring.files_doubts import Doubts
 from threefold.protect.files.restoring.files_restore import Restored
+from threefold.protect.files.rows.lacking_files import Lacking
+from threefold.recover.files.recovered_rows import CheckedRows
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.marker import read_marker
 from threefold.recover.plan.targets import Target
@@ -99,6 +101,8 @@ class RecoveredSet:
     - ``unstored`` has the first paths that the agent had not stored.
     - ``follows`` says that its files are still to come, after the application's start.
     - ``superseded`` says that the stores have other files for this moment than when its restore began.
+    - ``lacking_before`` has the files that rows lacked at earlier recoveries.
+    - ``rows`` is None unless the set was compared with the rows of the database.
     """
 
     name: str
@@ -115,6 +119,8 @@ class RecoveredSet:
     doubts: Doubts = field(default_factory=Doubts)
     follows: bool = False
     superseded: bool = False
+    lacking_before: Lacking = field(default_factory=dict)
+    rows: CheckedRows | None = None
 
     @property
     def complete(self) -> bool:

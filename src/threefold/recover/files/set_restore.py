@@ -41,6 +41,7 @@ from threefold.protect.files.restoring.files_doubts import doubts_of
 from threefold.protect.files.restoring.files_restore import Existing, Restored, restore_files
 from threefold.protect.files.restoring.in_place import stored_as_folders
 from threefold.protect.files.restoring.parents import guessed_parent_notes, is_recorded
+from threefold.protect.files.rows.lacking_files import lacking_in
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.sources.mounts import ends_with_container, is_volume, mounted_within
@@ -237,7 +238,7 @@ class LaterSets:
             return await later_restore.fill(self._records[root], catalogue, self._moment, progress, owners=owners)
 
 
-async def recover_files(
+async def recover_files(  # noqa: PLR0913 - options with defaults, given by name
     request: FilesRequest,
     stored: Iterable[str],
     *,
@@ -247,6 +248,7 @@ async def recover_files(
     progress: Progress,
     outlines: Mapping[str, Awaitable[Catalogue | None]] | None = None,
     before_later: Callable[[list[RecoveredSet]], Awaitable[None]] | None = None,
+    check_rows: Callable[[list[RecoveredSet], Progress], Awaitable[None]] | None = None,
 ) -> list[RecoveredSet]:
     """Restore the application's files for the moment of the recovered database, and return each set's outcome.
 
@@ -255,6 +257,7 @@ async def recover_files(
 
     ``outlines`` has the short catalogues of the sets that may follow the application's start (`LaterSets`).
     ``before_later`` gets the sets that the application needs, when all of them are restored or can follow.
+    ``check_rows`` gets all sets at the end, while the same command would still continue this recovery.
     """
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
     if sets:
@@ -279,6 +282,8 @@ async def recover_files(
             with _keeping_error(each):
                 await recovery.fill(each)
         await recovery.restore_all([each for each in sets if each not in first], {})
+    if check_rows:
+        await check_rows(sets, progress)
     if all(each.written for each in sets):
         recovery.finish(sets)
     return sets
@@ -416,6 +421,7 @@ class _FilesRecovery:
         found.original = self._request.configured.get(found.name, catalogue.source)
         found.incomplete = catalogue.incomplete(self._moment)
         found.unstored = catalogue.unstored(self._moment)
+        found.lacking_before = lacking_in(catalogue.summary.notices.values())
         if next(catalogue.select(self._moment), None):
             return True
         began = time_of(began_us(catalogue))

@@ -73,6 +73,7 @@ class PendingFiles(_Record):
     later: list[str] = field(default_factory=list)  # those whose files follow the application's start
     done: list[str] = field(default_factory=list)  # those whose restore has ended
     selections: dict[str, str] = field(default_factory=dict)  # each begun path → a digest of the files chosen then
+    last_saves: dict[str, Any] = field(default_factory=dict)  # each files agent → its `LastSaves` (files/last_saves.py)
 
 
 @dataclass(slots=True, kw_only=True)

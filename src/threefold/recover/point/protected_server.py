@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Final
 
@@ -30,6 +30,10 @@ class LeaderReport:
     may_spool: bool = False  # without two stores, the leader confirms commits from its own disk
     follows_source: bool = False  # the primary is the copy of a managed database, whose commits never wait
     waits_for_line: bool = False  # the primary streams, but the log is behind it
+    files_confirmed: Mapping[str, int] = field(
+        default_factory=dict
+    )  # the last position that each files agent confirmed
+    unawaited_agents: frozenset[str] = frozenset()  # the connected files agents for which commits do not wait
 
     @property
     def receives(self) -> bool:

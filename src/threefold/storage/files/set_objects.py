@@ -61,6 +61,7 @@ class NoticeKind(StrEnum):
     LINK = "link"  # a link led out of the set
     OPEN = "open"  # a file was written to, and stayed open
     BUSY = "busy"  # commits did not wait for a large file that changed all the time
+    LACKING = "lacking"  # no gap: a recovery found a row without this file (protect/files/rows/lacking_files.py)
 
 
 class SetNotice(NamedTuple):

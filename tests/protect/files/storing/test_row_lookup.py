@@ -69,7 +69,9 @@ async def looking(dsn, root, rows=ROWS, exclude=(), accept=()):
     async with keeping(stores, root, exclude=exclude) as running:
         stores.clock = Pausing()
         protected = ProtectedSet(stores, FolderSource(root, exclude), str(root), accept=accept)
-        lookup = RowLookup(protected, rows, lambda: (s := running.keeper.stored) and Ready(dsn, s, 0), PACE)
+        lookup = RowLookup(
+            protected, rows, lambda: (s := running.keeper.stored) and Ready(dsn, s, 0, running.keeper.lacking), PACE
+        )
         yield lookup, running, stores.clock
 
 
@@ -110,6 +112,18 @@ async def test_only_files_that_stay_missing_are_a_problem(tmp_path):
         await running.idle()
         assert await status_after(lookup) == SetStatus("attachments", "", True)
         assert await lookup.look() == PACE.regular_s
+
+
+async def test_files_that_a_recovery_has_missed_do_not_blame_the_settings(tmp_path):
+    write_files(tmp_path, {"set/a": b"1"})
+    async with cluster(18) as server, looking(server.dsn(), tmp_path / "set") as (lookup, running, _):
+        running.keeper._recorder.gaps.add_lacking({"unsaved": "never-returned", "lost": "unprotected"})
+        await server.sql("CREATE TABLE uploads AS SELECT 'unsaved' AS name")
+        assert await status_after(lookup) == SetStatus("attachments", "", True)
+        for name, key, blames in (("lost", "@1", False), ("other", "@2", True)):
+            await server.sql("INSERT INTO uploads VALUES (%s)", [name])
+            (problem,) = (await status_after(lookup)).problems
+            assert (key in problem.remedy, "`exclude`" in problem.remedy) == (True, blames)
 
 
 @pytest.mark.parametrize(

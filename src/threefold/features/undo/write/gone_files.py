@@ -128,11 +128,7 @@ class GoneFiles:
 
     def notes(self) -> list[str]:
         """Return a note on the sets that cannot be checked without `references`, for a write that inserts rows."""
-        unchecked = [
-            each.name
-            for each in self.sets
-            if each.may_have_rows and not (each.references or any(map(os.path.isfile, each.paths[:1])))
-        ]
+        unchecked = [each.name for each in self.sets if not each.references and each.needs_query()]
         listed = ", ".join(unchecked)
         if not listed:
             return []

@@ -21,7 +21,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import owner_of, replace_file
 from threefold.kernel.errors import BadInput
-from threefold.postgres.server.pid_file import read_pid_file
+from threefold.postgres.server.pid_file import PidFile, read_pid_file
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.toml_tables import off_paths, with_key, with_value
 
@@ -91,7 +91,7 @@ def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
         return ""
     try:
         server = read_pid_file(data_dir)
-        host = _ANY_ADDRESS.get(server.listen_address, server.listen_address) or server.socket_folder
+        host = local_address(server)
         port = str(int(server.port))
         dsn = change_dsn(config, "system", _at(settings.system.dsn, host, port))
         if settings.crm is not None:
@@ -102,6 +102,11 @@ def point_at_recovered(settings: Settings, config: Path, data_dir: Path) -> str:
     except (OSError, ValueError, BadInput):
         return ""  # the recovery has succeeded all the same, and its output says to change the dsn
     return dsn
+
+
+def local_address(server: PidFile) -> str:
+    """Return the address, or else the socket's folder, at which this machine reaches a running server."""
+    return _ANY_ADDRESS.get(server.listen_address, server.listen_address) or server.socket_folder
 
 
 def replace_switch(settings: Settings, config: Path, number: int, site: str) -> None:

@@ -31,12 +31,14 @@ class Doubts:
     """The ways in which the stored files of a moment may differ from those that the application had.
 
     ``notes`` are sentences for people. ``files`` lists those that changed around the moment while no agent watched.
-    ``fuller_at`` is an earlier time at which the set had far more files.
+    ``fuller_at`` is an earlier time at which the set had far more files. ``gaps`` has the paths at and below
+    which a saved file may not have been stored; "" is the whole set.
     """
 
     notes: list[str] = field(default_factory=list)
     files: PathTally = field(default_factory=PathTally)
     fuller_at: datetime | None = None
+    gaps: list[str] = field(default_factory=list)
 
     def facts(self) -> dict[str, Any]:
         """Return the doubts for a command's JSON output, without the notes, which are among those of the result."""
@@ -49,6 +51,7 @@ def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, resto
     ``restored`` is the number of files of a whole set's recovery, which is compared with earlier moments. Blocks.
     """
     found, notices = Doubts(), list(_notices_at(catalogue, moment))
+    found.gaps = [each.path for each in notices if each.kind != NoticeKind.MASS_CHANGE]
     if restored is not None and (fuller := _fuller_moment(catalogue, moment, restored)):
         files, found.fuller_at = fuller
         at = milliseconds(found.fuller_at)

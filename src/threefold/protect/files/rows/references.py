@@ -26,6 +26,7 @@ from psycopg.rows import tuple_row
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.words import first_line, plural
 from threefold.protect.applications.database_pattern import in_set
+from threefold.protect.files.rows.lacking_files import LackCause, Lacking
 from threefold.storage.files.file_version import shown
 
 Connection = psycopg.AsyncConnection[Any]
@@ -38,6 +39,15 @@ _BYTEA: Final = 17
 _BATCH_ROWS: Final = 1000
 _MAX_LINKS: Final = 40
 _MAX_EXAMPLES: Final = 5
+# Gives a superuser's session the search_path of the database's owner, for which the query is written.
+OWNERS_SEARCH_PATH: Final = """\
+SELECT set_config('search_path', replace(coalesce((
+    SELECT substr(line, 13) FROM pg_db_role_setting, unnest(setconfig) line
+    WHERE starts_with(line, 'search_path=') AND setrole IN (0, datdba) AND setdatabase IN (0, d.oid)
+    ORDER BY setrole = 0, setdatabase = 0 LIMIT 1), (
+    SELECT setting FROM pg_file_settings WHERE name = 'search_path' AND applied), '"$user", public'),
+    '"$user"', datdba::regrole::text), false)
+FROM pg_database d WHERE datname = current_database()"""
 
 
 class Reference(NamedTuple):
@@ -100,12 +110,13 @@ class ReferencedFolder:
     """The folder of a set, in which the files that rows refer to are looked up.
 
     ``original`` is where the application has the files, if that is elsewhere. ``follow`` is the set's setting: these
-    links count as folders or files of the set.
+    links count as folders or files of the set. ``lacking`` has the files that rows lacked at a recovery.
     """
 
     root: Path
     original: str = ""
     follow: tuple[str, ...] = ()
+    lacking: Lacking = field(default_factory=dict)
 
     def resolve(self, path: bytes) -> bytes | None:
         """Resolve a row's path to the path in the set, without links, `.` and `..`.
@@ -194,6 +205,9 @@ class Findings:
 
     ``references`` counts the rows with a path. ``sizes`` and ``checksums`` count those whose file had the stated one.
     ``first`` has the first paths with a fault. A file's name can identify a customer, so only `summary` may be stored.
+
+    ``unsaved`` counts the rows of uploads that never returned, which are no fault. ``lost`` counts those faults that a
+    recovery has found already.
     """
 
     references: int = 0
@@ -201,14 +215,24 @@ class Findings:
     checksums: int = 0
     faults: Counter[ReferenceFault] = field(default_factory=Counter)
     first: list[tuple[bytes, ReferenceFault]] = field(default_factory=list)
+    unsaved: int = 0
+    lost: int = 0
 
-    def add(self, reference: Reference, fault: ReferenceFault | None, *, checksums: bool) -> None:
-        """Count one row with the ``fault`` of its file, or None. ``checksums`` says whether checksums were compared."""
+    def add(self, reference: Reference, fault: ReferenceFault | None, *, checksums: bool, cause: str = "") -> None:
+        """Count one row with the ``fault`` of its file, or None. ``checksums`` says whether checksums were compared.
+
+        ``cause`` is the `LackCause` that a recovery has found for this file, if any.
+        """
         self.references += 1
         if fault is None:
             self.sizes += reference.size is not None
             self.checksums += checksums and bool(reference.checksum)
             return
+        is_known = bool(cause) and fault in {ReferenceFault.MISSING, ReferenceFault.SIZE}
+        if is_known and cause == LackCause.NEVER_RETURNED:
+            self.unsaved += 1
+            return
+        self.lost += is_known
         self.faults[fault] += 1
         if len(self.first) < _MAX_EXAMPLES and (reference.path, fault) not in self.first:
             self.first.append((reference.path, fault))
@@ -219,6 +243,8 @@ class Findings:
         self.sizes += other.sizes
         self.checksums += other.checksums
         self.faults += other.faults
+        self.unsaved += other.unsaved
+        self.lost += other.lost
         self.first = [*self.first, *other.first][:_MAX_EXAMPLES]
 
     @property
@@ -229,7 +255,15 @@ class Findings:
             return f"{total}: {', '.join(f'{number:,} {fault}' for fault, number in self.faults.most_common())}"
         if not self.references:
             return "no row refers to a file"
-        return f"{total}; all are present, {self.sizes:,} compared by size and {self.checksums:,} by checksum"
+        present = "all are present"
+        if self.unsaved:
+            present = f"{plural(self.unsaved, 'upload')} had never returned at a disaster, and the others are present"
+        return f"{total}; {present}, {self.sizes:,} compared by size and {self.checksums:,} by checksum"
+
+    @property
+    def are_all_lost(self) -> bool:
+        """Return whether a recovery has found each of the faults already, so that no setting has caused one."""
+        return 0 < self.lost == self.faults.total()
 
     @property
     def examples(self) -> list[str]:
@@ -264,7 +298,8 @@ async def check_references(
         async for read in batches(connection, rows):
             batch = [each.below(prefix) for each in read]
             for reference, fault in zip(batch, await asyncio.to_thread(examine, batch), strict=True):
-                findings.add(reference, fault, checksums=checksums)
+                cause = folder.lacking.get(shown(reference.path), "") if fault else ""
+                findings.add(reference, fault, checksums=checksums, cause=cause)
             advance(len(batch))
     return findings
 

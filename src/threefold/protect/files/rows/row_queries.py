@@ -80,7 +80,7 @@ ORDER BY 1, 2
 
 _APPLICATION_NAME: Final = "threefold lookup"
 # A limit of -2 marks a database whose DROP was interrupted.
-_DATABASES: Final = """
+OPEN_DATABASES: Final = """
 SELECT datname FROM pg_database
 WHERE datallowconn AND datconnlimit <> -2 AND has_database_privilege(oid, 'CONNECT') AND NOT datistemplate ORDER BY 1
 """
@@ -212,7 +212,7 @@ async def databases_of(dsn: str, rows: RowSource) -> list[str]:
     if not is_pattern(rows.database):
         return [rows.database]
     async with read_only_session(dsn, application_name=_APPLICATION_NAME) as sql:
-        names = [row["datname"] for row in await sql.rows(_DATABASES)]
+        names = [row["datname"] for row in await sql.rows(OPEN_DATABASES)]
     matching = [name for name in names if includes(rows.database, name, rows.without)]
     return [name for name in matching if await _shows_tables(dsn, name, rows.references)]
 

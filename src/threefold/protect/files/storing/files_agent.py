@@ -211,7 +211,7 @@ class Agent:
         keeper = self._keepers.get(name) if self._link else None
         if keeper is None or not keeper.stored:
             return None
-        return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds)
+        return Ready(self._dsn, keeper.stored, keeper.status().scan_seconds, keeper.lacking)
 
     def _wait_for(self, reason: str, hint: str = "", origin: Origin | None = Origin.AGENT) -> None:
         """Note why the agent is not connected, for the beacon, and log the reason if it is a new one.

@@ -31,6 +31,7 @@ from threefold.kernel.features import Feature
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.files.reporting.set_observations import SetObservations
+from threefold.protect.files.rows.lacking_files import Lacking, read_lacking
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.holes import FileNamer
 from threefold.protect.files.sources.path_changes import WAIT_FILES, Noticed, PathChange, Stamp
@@ -130,6 +131,11 @@ class Keeper:
         """Return the view of the files in the stores, or None while the first scan or a backlog is not stored."""
         is_complete = self.confirmed and not self._backlog.files
         return self._recorder.stored if self._recorder and is_complete else None
+
+    @property
+    def lacking(self) -> Lacking:
+        """Return the files that rows lacked at a recovery, as far as this run knows them yet."""
+        return self._recorder.gaps.lacking if self._recorder else {}
 
     def received(self) -> None:
         """React to newly arrived WAL: collect the file events, and start a round if there are changes to store.
@@ -434,6 +440,8 @@ class Keeper:
         while True:
             await self._clock.sleep(1.0)
             self._condition.busy.expire(self._primary.now_us())
+            if self._set.lacking:  # with --files-later, a recovery writes it while the agent runs
+                recorder.gaps.add_lacking(await asyncio.to_thread(read_lacking, self._set.lacking))
             if self._scanned and not self._round:
                 self._observer.review_watches()
                 await recorder.record_gaps(self._progress)

@@ -2,7 +2,8 @@
 
 A query has no order, so all its rows are looked up. A file counts as missing only if two runs of the query, with a
 pause between them, name it and do not find it: a file may be written after its row, or deleted before it. Only a file's
-presence is checked; a drill also compares its size and checksum.
+presence is checked; a drill also compares its size and checksum. The file of an upload that never returned is not
+missing (lacking_files.py).
 """
 
 from __future__ import annotations
@@ -14,11 +15,13 @@ from contextlib import closing
 from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple, TypeVar
 
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.protect.applications.database_pattern import in_set, prefix_of
 from threefold.protect.files.rows import row_findings
+from threefold.protect.files.rows.lacking_files import LackCause, Lacking
 from threefold.protect.files.rows.references import Connection
 from threefold.protect.files.rows.row_findings import RowSource
 from threefold.protect.files.rows.row_queries import databases_of, on_primary, read_paths
@@ -26,7 +29,7 @@ from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus
-from threefold.storage.files.file_version import Kind, Version
+from threefold.storage.files.file_version import Kind, Version, shown
 from threefold.storage.files.version_table import Scratch
 
 T = TypeVar("T")
@@ -61,6 +64,7 @@ class Ready(NamedTuple):
     dsn: str
     stored: StoredFiles
     scan_seconds: float
+    lacking: Lacking = MappingProxyType({})
 
 
 class RowLookup:
@@ -84,6 +88,7 @@ class RowLookup:
         self._clock = protected.stores.clock
         self._homes = [os.fsencode(each) for each in (protected.location, rows.path) if each.startswith("/")]
         self._missing = 0  # the files that the last successful lookup did not find
+        self._are_all_lost = False  # a recovery has found each of them missing already
         self._succeeded_at: datetime | None = None
         self._tried_since: datetime | None = None  # the start of the first lookup since the last successful one
         self._error: ThreefoldError | None = None
@@ -94,18 +99,20 @@ class RowLookup:
     def added_to(self, status: SetStatus) -> SetStatus:
         """Add the findings to a set's status. A lookup that runs for longer than a regular pause counts as failing."""
         name, accept, since, now = self._set.name, self._set.accept, self._tried_since, self._clock.now()
-        status = row_findings.without_files(name, self._missing, accept).added_to(status)
+        status = row_findings.without_files(name, self._missing, accept, are_lost=self._are_all_lost).added_to(status)
         status = row_findings.not_permitted(self._denied).added_to(status)
         if since is not None and (self._error or (now - since).total_seconds() > self._pace.regular_s):
             status = row_findings.without_lookup(name, self._error or _UNFINISHED, since, now, accept).added_to(status)
             status = replace(status, lookup_fails_since=since.isoformat())
-        return replace(status, missing_files=self._missing)
+        are_lost = bool(self._missing) and self._are_all_lost
+        return replace(status, missing_files=self._missing, are_missing_since_recovery=are_lost)
 
     def recall(self, previous: SetStatus, at: datetime) -> None:
         """Continue with the findings of a beacon that was written ``at``, so that a restart does not end a problem."""
         if self._succeeded_at is not None and self._succeeded_at > at:
             return
         self._missing = previous.missing_files
+        self._are_all_lost = previous.are_missing_since_recovery
         if previous.lookup_fails_since:
             self._tried_since = datetime.fromisoformat(previous.lookup_fails_since)
             self._error = self._error or _UNFINISHED
@@ -151,15 +158,18 @@ class RowLookup:
         ``keep`` enters the query's paths in ``paths``, from which the files that are found are then removed.
         """
         await self._read_all(keep)
-        missing, last = 0, b""
+        missing, lost, last = 0, 0, b""
         while page := await asyncio.to_thread(paths.named_after, last):
-            stored, began = (await self._until_ready()).stored, self._clock.monotonic()
-            absent = await asyncio.to_thread(self._absent, stored, page)
+            ready, began = await self._until_ready(), self._clock.monotonic()
+            absent = await asyncio.to_thread(self._absent, ready.stored, page)
+            absent = [each for each in absent if ready.lacking.get(shown(each)) != LackCause.NEVER_RETURNED]
+            lost += sum(shown(each) in ready.lacking for each in absent)
             await asyncio.to_thread(paths.suspect, page, absent)
             missing, last = missing + len(absent), page[-1]
             took_s = self._clock.monotonic() - began
             self._work_s += took_s
             await self._clock.sleep(2 * took_s)  # commits need the same processor
+        self._are_all_lost = lost == missing
         return missing
 
     async def _read_all(self, keep: Callable[[list[bytes]], None]) -> None:

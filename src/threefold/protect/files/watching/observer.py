@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from threefold.kernel.clock import Clock
@@ -49,7 +50,8 @@ class ProtectedSet:
     commits wait for its files. Otherwise it is scanned every ``scan_s``. ``store_all`` uploads every file again at the
     start, because the stores have lost content. ``gate`` says whether a newer format may be written. ``accept`` is the
     setting that lists the accepted gaps. ``rows`` has the query that names the files of the rows, if there is one.
-    With ``heals``, content that all stores have lost is sent again (healer.py).
+    With ``heals``, content that all stores have lost is sent again (healer.py). ``lacking`` is where a recovery lists
+    the files that rows lacked.
     """
 
     stores: SetStores
@@ -62,6 +64,7 @@ class ProtectedSet:
     accept: Sequence[str] = ()
     rows: RowSource | None = None
     heals: bool = False
+    lacking: Path | None = None
 
     @property
     def name(self) -> str:

@@ -19,6 +19,7 @@ from threefold.kernel.report import log_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.protect.components import Components, check_membership, conninfo_of, journal_of, site_of
 from threefold.protect.files.restoring.hold import check_hold, hold_file
+from threefold.protect.files.rows.lacking_files import lacking_file
 from threefold.protect.files.sources.bucket_source import BucketSource
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing.files_agent import Agent, Where
@@ -77,7 +78,13 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
     roots = {each.name: Path(path_at(settings, here, each)) for each in sets}
     protected = [_protected(parts, each, roots, store_all=store_all) for each in sets]
     protected = [
-        replace(one, heals=True, rows=row_source(each, settings)) for one, each in zip(protected, sets, strict=True)
+        replace(
+            one,
+            heals=True,
+            rows=row_source(each, settings),
+            lacking=lacking_file(settings.folder, settings.system.name, each.name) if each.references else None,
+        )
+        for one, each in zip(protected, sets, strict=True)
     ]
     frugal = is_frugal(terms_of(settings), is_async=settings.system.durability == "async")
     return Agent(sets[0].standby, protected, partial(_unless_held, where, parts, protected), is_frugal=frugal)

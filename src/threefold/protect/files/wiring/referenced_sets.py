@@ -9,6 +9,7 @@ from pathlib import Path
 from threefold.kernel.errors import NotFound
 from threefold.protect.components import Components, active_site_reader
 from threefold.protect.files.restoring.in_place import live_root
+from threefold.protect.files.rows.lacking_files import lacking_file
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.wiring.files_rows import other_databases
 from threefold.settings.file_paths import files_folder, marker_of, path_at
@@ -28,9 +29,9 @@ def referenced_sets(parts: Components, sites: Sequence[Site]) -> tuple[Reference
         local = () if each.is_bucket else tuple(map(Path, dict.fromkeys(paths)))
         is_copy = _is_copy_here(parts.settings, each, paths[0])
         without = other_databases(each, parts.settings)
-        found.append(
-            ReferencedSet(stores, paths[0], local, each.database, each.references, is_copy, each.follow, without)
-        )
+        lacking = lacking_file(parts.settings.folder, parts.settings.system.name, each.name)
+        query = each.database, each.references
+        found.append(ReferencedSet(stores, paths[0], local, *query, is_copy, each.follow, without, lacking))
     return tuple(found)
 
 
