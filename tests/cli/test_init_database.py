@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from hashlib import md5
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +23,7 @@ from tests.support import forked
 from tests.support.docs.terminal import TIMEOUT_S
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
+from tests.support.storage.files import write_files
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.host.init.for_database import samples, store_trial
@@ -201,6 +203,39 @@ def test_django_gets_a_query_from_its_rows_and_the_administrator_is_not_stored(
     naming = {each.name for each in settings.folder.rglob("*") if each.is_file() and b"admin" in each.read_bytes()}
     assert naming == {local_files.SUPERUSER, Path(result["sheet"]).name, f".recovery-sheet-{settings.system.name}.json"}
     assert b"of-admin" not in _everything_in(settings.folder)
+
+
+@pytest.mark.parametrize(
+    ("kind", "layout"),
+    [
+        ("text", lambda name: f"{name[:2]}/{name[2:4]}/{name}"),
+        ("char(32)", lambda name: f"{name[:2]}/{name[2:]}"),
+        ("uuid", lambda name: f"data/{name[0]}/{name[:2]}/{name}.bin"),
+        ("varchar", lambda name: f"{name[-2:]}/{name[-4:-2]}/{name}"),
+        ("text", lambda name: f"{md5(name.encode()).hexdigest()[:2]}/{name}"),
+    ],
+)
+def test_a_column_with_only_a_name_is_found_if_the_folders_follow_from_it(
+    primary: Cluster, run: Init, tmp_path: Path, kind: str, layout: Callable[[str], str]
+) -> None:
+    table = f"""DROP TABLE IF EXISTS blobs; CREATE TABLE blobs AS
+        SELECT md5(n::text)::{kind} AS key, md5((-n)::text) AS other FROM generate_series(1, 60) n"""
+    asyncio.run(primary.sql(f"{table}; INSERT INTO blobs VALUES (NULL)"))
+    paths = {layout(name) for (name,) in asyncio.run(primary.sql("SELECT key::text FROM blobs WHERE key IS NOT NULL"))}
+    write_files(tmp_path / "blobs", dict.fromkeys(paths, b""))
+    result, settings = run(primary.dsn(), files=[f"blobs={tmp_path / 'blobs'}"])
+    (found,) = (each for each in settings.files if each.name == "blobs")
+    assert {path for (path,) in asyncio.run(primary.sql(found.references or ""))} == paths
+    assert "its files are named in public.blobs.key" in [each["finding"] for each in result["files"]]
+
+
+def test_a_folder_of_settings_needs_no_query(primary: Cluster, run: Init, files: Path, tmp_path: Path) -> None:
+    write_files(tmp_path, {"redmine/configuration.yml": b"", "proxy/site.conf": b"", "proxy/site.pem": b""})
+    result, settings = run(_as_app(primary), files=[str(tmp_path / "redmine"), str(files), str(tmp_path / "proxy")])
+    names = {Path(each.path).name: each.name for each in settings.files}
+    assert names == {"files": "attachments", "redmine": "configuration", "proxy": "proxy"}
+    assert "references" not in " ".join(result["warnings"])
+    assert '# references = "SELECT' not in (settings.folder / "threefold.toml").read_text()
 
 
 @pytest.mark.parametrize(

@@ -27,6 +27,7 @@ from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import quoted
 from threefold.protect.applications.database_pattern import EVERY_DATABASE, excluded_in_each, prefix_of
 from threefold.protect.applications.known_applications import Application, PresetFiles
+from threefold.protect.applications.settings_folders import holds_settings
 from threefold.protect.applications.uncovered import filestore_in, folders_in_use, has_sign, path_within, places_of
 from threefold.protect.files.rows.references import Reference
 from threefold.settings.sections.files_section import FileSet
@@ -54,6 +55,7 @@ class ApplicationPath:
     links_out: list[str] = field(default_factory=list)  # the other links that lead out of the folder
     elsewhere: dict[str, int] = field(default_factory=dict)  # the rows whose files are in no folder, by place
     every_database: bool = False  # ``path`` has a folder for each database of the application
+    is_settings: bool = False  # a folder that no preset describes has settings, and no column names its files
 
     @property
     def exclude(self) -> tuple[str, ...]:
@@ -79,7 +81,8 @@ class ApplicationPath:
     @property
     def has_rows(self) -> bool:
         """Whether it is a folder to whose files rows can refer."""
-        return self.path is not None and self.path.is_dir() and not (self.preset and self.preset.keys)
+        is_for_keys = self.is_settings or (self.preset and self.preset.keys)
+        return self.path is not None and self.path.is_dir() and not is_for_keys
 
     @property
     def followed(self) -> list[str]:
@@ -242,14 +245,18 @@ class FileChoice:
         part.path = path
 
     def _part_for(self, path: Path) -> ApplicationPath | None:
-        """The part whose usual place it is. Otherwise a folder holds attachments, and a single file holds keys."""
+        """Find the part whose usual place this is, or whose rows have their files here.
+
+        Otherwise a single file or a folder of settings holds keys, and any other folder holds attachments.
+        """
         if signed := [each for each in self.parts if each.preset and each.preset.keys and has_sign(path, each.preset)]:
             return self._free(signed[0])
         free = [(each, each.preset) for each in self.parts if each.path is None and each.preset]
         usual = [part for part, preset in free if str(path) in preset.paths]
         usual += [part for part, preset in free if preset.per_database and _is_for_database(path, part.database)]
-        alike = [part for part, preset in free if preset.keys != path.is_dir() and not (preset.keys and preset.sign)]
-        matching = [part for part in alike if Lookup(path, self.own).count_present(part.sample or [])]
+        is_for_keys = not path.is_dir() or holds_settings(path)
+        alike = [part for part, preset in free if preset.keys == is_for_keys and not (preset.keys and preset.sign)]
+        matching = [part for part, _ in free if Lookup(path, self.own).count_present(part.sample or [])]
         unplaced = [part for part in alike if not self._has_known_folder(part)]
         return next(iter(usual + matching + unplaced), None)
 
@@ -377,11 +384,14 @@ class FileChoice:
             columns = asyncio.run(samples.file_columns(dsn, part.database, lookup)) if dsn else []
         except ThreefoldError:
             columns = []
+        if not columns and holds_settings(lookup.root):
+            part.is_settings = True
+            return ""
         part.references, part.doubtful = samples.query_of(columns), not columns
         self._sample(part)
         if not part.references:
             return "found no column that names its files, so drills cannot check them"
-        return f"its files are named in {', '.join(f'{table}.{column}' for table, column in columns)}"
+        return f"its files are named in {', '.join(map(str, columns))}"
 
 
 def _is_for_database(path: Path, database: str) -> bool:

@@ -10,11 +10,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import psycopg
 
 from threefold.health.requirements.files_survey import FolderSurvey, survey
+from threefold.host.init.for_database.layouts import VALUE, layouts_of
 from threefold.host.init.for_database.store_choice import overlap
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
@@ -38,11 +39,14 @@ _SAMPLE_ROWS: Final = 200
 _TIMEOUT_S: Final = 12
 _STATEMENT_MS: Final = 5000  # otherwise the server goes on with a query after its connection has ended
 _MIN_SHARE: Final = 0.9  # of a column's values that name a file; a few files can have been lost long ago
+_PROBES: Final = 8
 _TEXT_COLUMNS: Final = """
-SELECT c.oid::regclass::text AS name, array_agg(quote_ident(attname) ORDER BY attnum) AS columns
+SELECT c.oid::regclass::text AS name, array_agg(
+  quote_ident(attname) || CASE WHEN atttypid IN ('uuid'::regtype, 'bpchar'::regtype) THEN '::text' ELSE '' END
+  ORDER BY attnum) AS columns
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_attribute ON attrelid = c.oid
 WHERE relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p' AND nspname !~ '^(pg_|information_schema$)'
-  AND attnum > 0 AND NOT attisdropped AND atttypid IN ('varchar'::regtype, 'text'::regtype)
+  AND attnum > 0 AND NOT attisdropped AND atttypid = ANY('{varchar,text,uuid,bpchar}'::regtype[])
   AND has_table_privilege(c.oid, 'SELECT')
 GROUP BY 1 ORDER BY 1"""
 
@@ -102,26 +106,49 @@ async def rows_elsewhere(dsn: str, database: str, query: str) -> dict[str, int]:
         return {str(row["place"]): row["rows"] for row in await sql.rows(query.replace("%", "%%")) if row["rows"]}
 
 
-async def file_columns(dsn: str, database: str, lookup: Lookup) -> list[tuple[str, str]]:
-    """The tables and text columns, quoted, whose values name files in the folder. Raises ThreefoldError."""
-    found = []
+class FileColumn(NamedTuple):
+    """A column whose values name files. The names are quoted, and ``layout`` is as in layouts.py."""
+
+    table: str
+    column: str  # with a cast to text, if it has another type
+    layout: str
+
+    @property
+    def path(self) -> str:
+        """Return the SQL expression for the path of a row's file."""
+        return self.layout.replace(VALUE, self.column)
+
+    def __str__(self) -> str:
+        return f"{self.table}.{self.column.removesuffix('::text')}"
+
+
+async def file_columns(dsn: str, database: str, lookup: Lookup) -> list[FileColumn]:
+    """Find the columns whose values name files in the folder, as paths or by a layout. Raises ThreefoldError."""
+    found: dict[str, FileColumn] = {}
+    layouts = layouts_of(lookup.root)
     async with read_only_session(dsn, dbname=database, application_name="threefold init") as sql:
         for table in await sql.rows(_TEXT_COLUMNS):
-            values = ", ".join(f"left({column}, 1024)" for column in table["columns"])
+            tried = [FileColumn(table["name"], column, layout) for column in table["columns"] for layout in layouts]
+            values = ", ".join(f"CASE WHEN {each.column} <> '' THEN left({each.path}, 1024) END" for each in tried)
             query = f"SELECT ARRAY[{values}] AS texts FROM {table['name']} LIMIT {_SAMPLE_ROWS}"  # noqa: S608
             with suppress(BadInput, Refused):  # denied, or just dropped
                 rows = await sql.rows(query.replace("%", "%%"))
-                for number, column in enumerate(table["columns"]):
-                    texts = (text for row in rows if isinstance(text := row["texts"][number], str) and text)
-                    named = [Reference(os.fsencode(each)) for each in texts]
-                    if named and lookup.count_present(named) >= _MIN_SHARE * len(named):
-                        found.append((table["name"], column))
-    return found
+                for number, each in enumerate(tried):
+                    if str(each) not in found and _name_files([row["texts"][number] for row in rows], lookup):
+                        found[str(each)] = each
+    return list(found.values())
 
 
-def query_of(columns: list[tuple[str, str]]) -> str:
-    """A reference query for the result of `file_columns`."""
-    selects = (f"SELECT {column} AS path FROM {table} WHERE {column} <> ''" for table, column in columns)  # noqa: S608
+def _name_files(values: Sequence[object], lookup: Lookup) -> bool:
+    """Decide whether nearly all of these values are paths of files. A few of them rule out most columns."""
+    named = [Reference(os.fsencode(each)) for each in values if isinstance(each, str) and each]
+    has_any = lookup.count_present(named[:: len(named) // _PROBES + 1]) > 0
+    return has_any and lookup.count_present(named) >= _MIN_SHARE * len(named)
+
+
+def query_of(columns: list[FileColumn]) -> str:
+    """Write a reference query for the result of `file_columns`."""
+    selects = (f"SELECT {each.path} AS path FROM {each.table} WHERE {each.column} <> ''" for each in columns)  # noqa: S608
     return "\nUNION ALL ".join(selects)
 
 
