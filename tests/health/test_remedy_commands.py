@@ -168,7 +168,7 @@ async def the_query_of_the_rows_waits_for_a_lock(system: System) -> None:
         await migration.execute("LOCK TABLE attachments")
         remedy = await system.remedy("references-unchecked", "check")
         await migration.rollback()
-    assert "rows refer to 1 file; all are present" in await shown_by(here, remedy, "drill run")
+    assert "1 row compared with them" in await shown_by(here, remedy, "drill run")
     system.files = _UPLOADS
     system.configure()
 

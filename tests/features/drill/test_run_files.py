@@ -9,11 +9,12 @@ import pytest
 import pytest_asyncio
 
 from tests.support.sites.attachments import SETTINGS, WAITS, attach, protect_files
-from tests.support.sites.drill_site import begin, command, configure, drill, finished, lines, psql
+from tests.support.sites.drill_site import begin, command, configure, drill, finished, lines, psql, start
 from tests.support.sites.protect_process import site
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio(loop_scope="module")]
 SETS = f'{SETTINGS}[[files]]\nname = "key"\npath = "secret.key"\n[[files]]\nname = "themes"\npath = "themes"\n'
+SETS += '[[files]]\nname = "etc-crm"\npath = "crm"\n'  # a folder of settings
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -21,6 +22,8 @@ async def here():
     async with site(18, settings=WAITS) as running:
         (running.home / "secret.key").write_text("the key")
         (running.home / "themes").mkdir()
+        (running.home / "crm").mkdir()
+        (running.home / "crm/crm.conf").touch()
         configure(running, more=SETS)
         await running.protect()
         await protect_files(running)
@@ -41,7 +44,7 @@ async def test_the_command_gets_the_recovered_files_and_leaves_productions_alone
     configure(here, command(script), more=SETS)
     result = await drill(here)
 
-    checked, key, _ = result["files"]["sets"]
+    checked, key, *_ = result["files"]["sets"]
     assert [checked[name] for name in ("files", "references", "sizes", "checksums", "faults")] == [2, 2, 2, 2, {}]
     assert (key["files"], key["references"]) == (1, None)
     assert [each["text"] for each in result["deviations"]] == [
@@ -50,10 +53,10 @@ async def test_the_command_gets_the_recovered_files_and_leaves_productions_alone
     assert "files" in [phase["name"] for phase in result["phases"]]
     assert result["cost"]["disk_bytes"] < result["estimate"]["disk_bytes"]
     for sizes in (result["timing"]["sizes"], result["timing"]["measured_sizes"]):
-        assert (sizes["files"], sizes["file_bytes"]) == (3, checked["size_bytes"] + key["size_bytes"])
-    status = await here.status_when(lambda found: (found["recovery_estimate"] or {}).get("sizes", {}).get("files") == 3)
+        assert (sizes["files"], sizes["file_bytes"]) == (4, checked["size_bytes"] + key["size_bytes"])
+    status = await here.status_when(lambda found: (found["recovery_estimate"] or {}).get("sizes", {}).get("files") == 4)
     assert status["recovery_estimate"]["sizes"]["file_bytes"] == sizes["file_bytes"]
-    assert "The files have 3." in result["estimate"]["basis"][-1]
+    assert "The files have 4." in result["estimate"]["basis"][-1]
     report = report_of(result)
     assert "2 references checked, none failed" in report[".html"]
     assert "not checked against rows" in report[".html"]
@@ -77,6 +80,19 @@ async def test_a_missing_or_different_file_fails_the_drill_and_only_the_operator
     report = report_of(result)
     assert json.loads(report[".json"])["drill"]["files"] == result["files"]
     assert not [name for name in ("Ada.", "Alan.", "Edsger.") if name in report[".json"] + report[".html"]]
+
+
+@pytest.mark.parametrize(("sets", "code"), [(SETS.replace("references =", "# references ="), 0), (SETS, 1)])
+async def test_a_person_reads_at_most_20_lines(here, sets, code):
+    await here.primary.sql("INSERT INTO attachments (path) VALUES ('Alan.pdf') ON CONFLICT DO NOTHING")
+    configure(here, more=sets)
+    process = start(here, "drill", "run", COLUMNS="80")
+    assert await process.ended() == code, process.output
+    print(process.output)
+    assert sum(-(-len(line) // 80) for line in process.output.splitlines()) <= 20
+    assert all(each in process.output for each in ("It took ", "report.html", "hint: " if code else "To do by "))
+    assert ("Alan.pdf" in process.output) == bool(code)
+    assert "set etc-crm" not in process.output
 
 
 async def test_a_set_that_no_agent_has_stored_fails_the_drill(here):

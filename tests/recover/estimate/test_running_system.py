@@ -91,7 +91,7 @@ async def test_a_drill_compares_the_estimate_and_its_rate_reaches_status_the_con
             here, "status", "--verbose"
         )
 
-        output = await printed(here, "drill", "run")
+        output = await printed(here, "drill", "run", "--verbose")
         assert re.search(r"Estimate +about 7 s to recover; measured [\d. ]+", output), output
         (file,) = (here.home / "drills/crm").glob("*/report.json")
         drill = json.loads(file.read_text())["drill"]

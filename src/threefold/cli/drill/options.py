@@ -16,7 +16,8 @@ class DrillRunOptions(KeyOptions, work="run:run"):
     """Recover the newest state into an isolated copy, check it, clean up, and write a signed report.
 
     The drill checks the tables and foreign keys, and lets the application log in, read and write. It does not connect
-    to production, and it stops when a real disaster begins.
+    to production, and it stops when a real disaster begins. It prints its verdict, its time and what to do.
+    --verbose adds each step and check.
 
     With --from-stores, it rehearses the recovery sheet: it uses no settings and no key file of this machine, only the
     stores' addresses and keys and the passphrase. Its report says so, and is also written to ./drills.

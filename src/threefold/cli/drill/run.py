@@ -14,11 +14,12 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.drill.options import DrillRunOptions
+from threefold.cli.drill.short_output import MAX_LINES, failure_texts, height, passed_lines, progress_line, took
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress_bar import BarProgress
 from threefold.features.drill import result_words, workspace
-from threefold.features.drill.drill_result import DrillResult
+from threefold.features.drill.drill_result import DrillFailure, DrillResult, Estimate
 from threefold.features.drill.drill_runner import DrillRunner
 from threefold.features.drill.drill_wiring import drill_setup, plan_named
 from threefold.features.drill.reports.archive import KeptReport
@@ -37,6 +38,7 @@ from threefold.settings.sections.drill_section import DEFAULT_PLAN
 from threefold.settings.sections.sections import Settings
 
 _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}
+_SHEET_LINES: Final = 4  # for the notes of --from-stores
 _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}
 
 
@@ -98,22 +100,32 @@ async def _estimate(setup: DrillSetup, output: Output) -> None:
 
 async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
     archive = archive_of(parts)
+    said: list[str] = []  # the lines that stay on the screen
+
+    def announce(estimate: Estimate) -> None:
+        said.append(needs(estimate))
+        (progress.note if output.shows_details else output.note)(said[-1])
+
     with ExitStack() as signals:
-        with output.progress() as progress:
+        with output.progress() if output.shows_details else progress_line(output) as progress:
             show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
-            drill = DrillRunner(setup, progress, lambda estimate: progress.note(needs(estimate)), show_failure)
+            drill = DrillRunner(setup, progress, announce, show_failure)
             signals.enter_context(_interruptible(drill))
             if killed := await drill.left_over():
                 report = await archive.keep(killed)
                 setup.workspace.forget()
-                output.warn(
+                said.append(
                     f"the drill of {killed.began_at} was killed; its copy is removed, its report is in {report.folder}"
                 )
+                output.warn(said[-1])
             result = await drill.run()
         kept = await archive.keep(result)
     if result.outcome == "passed" and result.recovery_seconds:
         parts.recorder.recovered(result.recovery_seconds, drill.recovered_bytes)
-    _show(result, kept, drill.unmatched_files, output)
+    if output.shows_details:
+        _show(result, kept, drill.unmatched_files, output)
+    else:
+        _show_briefly(result, kept, drill.unmatched_files, output, MAX_LINES - height(*said))
 
 
 @contextmanager
@@ -139,14 +151,41 @@ def _show(result: DrillResult, kept: KeptReport, unmatched: list[str], output: O
         output.warn(warning)
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
     facts = {**asdict(result), "report": report, "next_due": kept.next_due, "unmatched_files": unmatched}
-    verdict = f"[bold {_COLOURS[result.outcome]}]{result_words.verdict(result)}[/]"
-    if result.outcome == "passed":
-        verdict += f" The next one is due on {kept.next_due}."
-    output.result(facts, _steps(result), _summary(result), "", verdict, f"Report: {kept.folder / 'report.html'}")
+    output.result(facts, _steps(result), _summary(result), "", _verdict(result, kept), escape(_report_line(kept)))
     if (failure := result.failure) is not None:
-        error = Refused if result.outcome == "stopped" else ThreefoldError
-        reason = failure.reason + (f"; for example {', '.join(unmatched)}" if unmatched else "")
-        raise error(f"the drill {result.outcome} at the step {failure.step}: {reason}", hint=failure.hint)
+        examples = f"; for example {', '.join(unmatched)}" if unmatched else ""
+        raise _error(result, _reason(result, failure) + examples, failure.hint)
+
+
+def _show_briefly(result: DrillResult, kept: KeptReport, unmatched: list[str], output: Output, room: int) -> None:
+    """Do as `_show` does, but in ``room`` lines."""
+    for warning in kept.warnings:
+        output.warn(warning)
+    duration_line, report = f"It took {took(result)}.", _report_line(kept)
+    room -= 1 + height(duration_line, report, *(f"warning: {each}" for each in kept.warnings))
+    room -= _SHEET_LINES if result.scope.from_stores else 0
+    lines = [duration_line] if result.failure else [duration_line, *passed_lines(result, room)]
+    output.report({}, _verdict(result, kept), *map(escape, lines))
+    output.result({}, escape(report))  # the path stays whole
+    if (failure := result.failure) is not None:
+        raise _error(result, *failure_texts(_reason(result, failure), unmatched, failure.hint, room))
+
+
+def _verdict(result: DrillResult, kept: KeptReport) -> str:
+    next_due = f" The next one is due on {kept.next_due}." if result.outcome == "passed" else ""
+    return f"[bold {_COLOURS[result.outcome]}]{result_words.verdict(result)}[/]{next_due}"
+
+
+def _report_line(kept: KeptReport) -> str:
+    return f"Report: {kept.folder / 'report.html'}"
+
+
+def _reason(result: DrillResult, failure: DrillFailure) -> str:
+    return f"the drill {result.outcome} at the step {failure.step}: {failure.reason}"
+
+
+def _error(result: DrillResult, message: str, hint: str) -> ThreefoldError:
+    return (Refused if result.outcome == "stopped" else ThreefoldError)(message, hint=hint)
 
 
 def _steps(result: DrillResult) -> Table:

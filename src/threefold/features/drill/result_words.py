@@ -27,9 +27,14 @@ def step_verdict(result: DrillResult, step: DrillStep) -> str:
     return "only as a role" if only_role else step.verdict
 
 
+def objective_rows(result: DrillResult) -> list[tuple[str, str]]:
+    """Return the title and the text for the recovery time and for the lost changes."""
+    return [(each.name, f"{each.result} (objective: {each.target})") for each in result.objectives]
+
+
 def summary(result: DrillResult) -> list[tuple[str, str]]:
     """Titles and texts. A text without a title continues the one before it."""
-    rows = [(each.name, f"{each.result} (objective: {each.target})") for each in result.objectives]
+    rows = objective_rows(result)
     rows += [("Estimate", comparison(result.timing))] if result.timing and result.timing.measured else []
     rows += [("Started from", result.scope.from_stores)] if result.scope.from_stores else []
     rows += [("Files", f"{files.name}: {files.summary}") for files in result.files.sets]
