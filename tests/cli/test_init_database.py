@@ -12,6 +12,7 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from hashlib import md5
 from pathlib import Path
 from typing import Any
@@ -86,8 +87,8 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     monkeypatch.setitem(known_applications.presets(), "redmine", replace(redmine, files=moved))
     (tmp_path / "empty").mkdir()
 
-    async def untested(settings: Settings, _: object) -> dict[str, store_trial.StoreTrial]:
-        return {store.name: store_trial.StoreTrial(0.001) for store in settings.store}
+    async def untested(settings: Settings, _: object) -> store_trial.Trial:
+        return store_trial.Trial({store.name: store_trial.StoreTrial(0.001) for store in settings.store})
 
     monkeypatch.setattr(
         store_trial, "_test_stores", untested
@@ -220,12 +221,13 @@ def test_a_column_with_only_a_name_is_found_if_the_folders_follow_from_it(
 ) -> None:
     table = f"""DROP TABLE IF EXISTS blobs; CREATE TABLE blobs AS
         SELECT md5(n::text)::{kind} AS key, md5((-n)::text) AS other FROM generate_series(1, 60) n"""
-    asyncio.run(primary.sql(f"{table}; INSERT INTO blobs VALUES (NULL)"))
-    paths = {layout(name) for (name,) in asyncio.run(primary.sql("SELECT key::text FROM blobs WHERE key IS NOT NULL"))}
+    sql = partial(primary.sql, dbname="redmine_default")
+    asyncio.run(sql(f"{table}; INSERT INTO blobs VALUES (NULL)"))
+    paths = {layout(name) for (name,) in asyncio.run(sql("SELECT key::text FROM blobs WHERE key IS NOT NULL"))}
     write_files(tmp_path / "blobs", dict.fromkeys(paths, b""))
     result, settings = run(primary.dsn(), files=[f"blobs={tmp_path / 'blobs'}"])
     (found,) = (each for each in settings.files if each.name == "blobs")
-    assert {path for (path,) in asyncio.run(primary.sql(found.references or ""))} == paths
+    assert {path for (path,) in asyncio.run(sql(found.references or ""))} == paths
     assert "its files are named in public.blobs.key" in [each["finding"] for each in result["files"]]
 
 

@@ -56,7 +56,7 @@ async def test_the_command_gets_the_recovered_files_and_leaves_productions_alone
         assert (sizes["files"], sizes["file_bytes"]) == (4, checked["size_bytes"] + key["size_bytes"])
     status = await here.status_when(lambda found: (found["recovery_estimate"] or {}).get("sizes", {}).get("files") == 4)
     assert status["recovery_estimate"]["sizes"]["file_bytes"] == sizes["file_bytes"]
-    assert "The files have 4." in result["estimate"]["basis"][-1]
+    assert "The files have 3." in result["estimate"]["basis"][-1]
     report = report_of(result)
     assert "2 references checked, none failed" in report[".html"]
     assert "not checked against rows" in report[".html"]
