@@ -96,7 +96,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
     def run(database: str | None, **options: Any) -> tuple[dict[str, Any], Settings]:
         init(InitOptions(folder=tmp_path / "dr", database=database, as_json=True, **options))
-        return json.loads(capsys.readouterr().out), load(tmp_path / "dr/threefold.toml")
+        return json.loads(capsys.readouterr().out.splitlines()[-1]), load(tmp_path / "dr/threefold.toml")
 
     return run
 
