@@ -7,6 +7,8 @@ from typing import Final
 
 from threefold.kernel.crypto.keys import Keyring
 from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.store_section import Store
+from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 FOLDER: Final = "folder"
 # The sections of each role, besides [system] and the stores. A role that is absent follows the file by itself.
@@ -22,10 +24,15 @@ def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, s
     if role not in _SECTIONS:
         return {}
     used = {f"[{name}]": repr(getattr(settings, name)) for name in _SECTIONS[role]}
-    used |= {f"store {each.name}": repr(each.model_copy(update={"replaces": None})) for each in settings.store}
+    used |= {f"store {each.name}": repr(comparable(each, "replaces")) for each in settings.store}
     used["[alerts]"] += settings.alerts.phone or ""  # not in the repr, so the digests of earlier releases stay equal
     used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
     used["the master key"] = f"{keyring.key_id} {keyring.newest}"
     used[FOLDER] = str(settings.folder)
     key = keyring.subkey("settings in use", keyring.founding)
     return {name: hmac.digest(key, text.encode(errors="replace"), "sha256")[:6].hex() for name, text in used.items()}
+
+
+def comparable(store: Store, *ignored: str) -> Store:
+    """Return a store's table in a form that is equal for equal stores. The ``ignored`` keys become None."""
+    return store.model_copy(update={"host_key": fingerprints_of(store.host_key), **dict.fromkeys(ignored)})

@@ -24,12 +24,14 @@ from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
+from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 Essentials = Mapping[str, str]  # by the words for the fact, which are stored; an unknown fact is absent
 
 _VERSION: Final = "PostgreSQL's version"
 _DESK: Final = "the emergency desk"
 _AUTHORITY: Final = "the certificate authority of {}"
+_HOST_KEY: Final = "the host key of "
 _RELEASE: Final = "the way to free commits"
 # Clearer words for messages. The stored ones stay, so that the records of earlier releases are still compared.
 _SHOWN_AS: Final = {_RELEASE: "PostgreSQL's list of synchronous standbys or its cluster manager"}
@@ -61,7 +63,7 @@ def essentials_of(settings: Settings, facts: ServerFacts) -> Essentials:
 
 def _of_store(settings: Settings, store: Store) -> Iterator[tuple[str, str]]:
     yield f"the address of {store.name}", argument_of(settings, store.model_copy(update={"host_key": ""}))
-    yield f"the host key of {store.name}", store.host_key
+    yield _HOST_KEY + store.name, store.host_key
     if not lacks_credentials(settings, store):
         yield f"the login of {store.name}", login_of(settings, store)
     with suppress(ThreefoldError):
@@ -81,7 +83,14 @@ def _of_server(settings: Settings, facts: ServerFacts) -> Iterator[tuple[str, st
 def changes(printed: Essentials, now: Essentials) -> list[str]:
     """Name the facts that the printed sheet has wrong. A fact that is unknown now counts as unchanged."""
     printed = {_VERSION: "", _DESK: "", **printed}  # a sheet is incomplete without them
-    return [_SHOWN_AS.get(name, name) for name, value in now.items() if printed.get(name, value) != value]
+    return [_SHOWN_AS.get(name, name) for name, value in now.items() if _differs(name, printed.get(name, value), value)]
+
+
+def _differs(name: str, printed: str, now: str) -> bool:
+    """Decide whether a fact has changed. A host key has several notations."""
+    if name.startswith(_HOST_KEY):
+        return fingerprints_of(str(printed)) != fingerprints_of(now)
+    return printed != now
 
 
 def read_printed(settings: Settings) -> Essentials | None:

@@ -28,6 +28,7 @@ from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.settings.sections.toml_tables import FILE_KEYS, dotted, leaves_of
 from threefold.settings.stored_settings import secrets_of, storable_tables
+from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 _STORES: Final = "the list of stores"
 _ALERTS: Final = "an address for alerts"
@@ -149,7 +150,7 @@ def _of_store(access: StoreEntry) -> dict[str, str]:
     address = [table.get(key) for key in ("url", "endpoint", "region", "allow_http", "folder")]
     found = {
         f"the address of {name}": json.dumps(address),
-        f"the host key of {name}": table.get("host_key", ""),
+        f"the host key of {name}": fingerprints_of(table.get("host_key", "")),
         f"the certificate authority of {name}": access.certificate,
     }
     if not access.login or any(access.login.values()):  # a key that this folder lacks is unknown

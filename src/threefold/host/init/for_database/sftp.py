@@ -38,7 +38,7 @@ from threefold.settings.sections.store_section import SECRET_FILES, Store, probl
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.connecting.caller import connecting_as
 from threefold.storage.stores.connecting.connection_policy import CallerRole
-from threefold.storage.stores.sftp.host_keys import host_keys
+from threefold.storage.stores.sftp.host_keys import fingerprints_of, host_keys
 
 _FORM: Final = "write sftp://USER@HOST/PATH, or with a port sftp://USER@HOST:PORT/PATH"
 _SCHEME: Final = re.compile(r"(sftp|ssh|scp):(?P<slashes>//)?", re.IGNORECASE)
@@ -164,7 +164,7 @@ def _confirmed_host_key(name: str, url: str, dialogue: Dialogue) -> str:
             f"To see its real keys, type this on the server:\n  {SHOW_HOST_KEYS}\n"
             "Is it one of them? [y/N, or paste the fingerprint]"
         )
-        if answer.lower() in {"y", "yes"} or fingerprint in answer.split():
+        if answer.lower() in {"y", "yes"} or fingerprint in map(fingerprints_of, [answer, *answer.split()]):
             return host_key
     raise BadInput(
         f"the host key of store {name} is not confirmed: {host_key}",

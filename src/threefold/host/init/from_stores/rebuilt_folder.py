@@ -33,6 +33,7 @@ from threefold.settings.sections.sections import Settings, load
 from threefold.settings.sections.store_section import SECRET_FILES, Store
 from threefold.settings.sections.toml_tables import OFF, Tables, to_text
 from threefold.settings.stored_settings import WITHHELD
+from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 # The other keywords name files of the old machine, or could make libpq read one and send it.
 _DSN_KEYWORDS: Final = ("host", "hostaddr", "port", "user", "dbname", "sslmode", "sslrootcert", "target_session_attrs")
@@ -190,13 +191,20 @@ def store_table(member: Member, certificates: Mapping[str, str], files: dict[str
     if given is not None and given.store.at_site is not None:
         table["at_site"] = given.store.at_site
     kind = kind_of(table["url"])
-    if "host_key" in kind.keys:  # a given one is newer than the stored one
-        table["host_key"] = (given and given.store.host_key) or member.table.get("host_key", "")
+    if "host_key" in kind.keys:
+        table["host_key"] = _host_key(member)
     if certificate and "ca_file" in kind.keys:
         ca_file = local_files.secret_file(f"{name}.pem")
         files[ca_file] = certificate
         table["ca_file"] = ca_file
     return table | _references(name, files, _login(member, kind))
+
+
+def _host_key(member: Member) -> str:
+    """Choose the store's host key. A given one is newer than the stored one, unless only its notation differs."""
+    stored = str(member.table.get("host_key", ""))
+    given = member.given.store.host_key if member.given else ""
+    return given if given and fingerprints_of(given) != fingerprints_of(stored) else stored
 
 
 def _invalid_sections(tables: Tables, held: Sequence[HeldSettings]) -> list[HeldSettings]:
