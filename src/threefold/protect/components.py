@@ -17,7 +17,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.features import FeatureGate
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.binaries import Binaries, find_binaries
 from threefold.postgres.conninfo import checked_conninfo
@@ -34,7 +34,7 @@ from threefold.settings.opened_stores import named_stores, open_stores
 from threefold.settings.sections.sections import Settings, Site
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
-from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
 from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.traffic.traffic_recorder import TrafficRecorder
@@ -122,7 +122,7 @@ async def with_members(
     named = named_stores(settings)
     if settings.system.as_of:
         verb = ""  # such stores take no registration and no counts
-    membership = await read_membership(unchecked.all_stores, keyring, clock)
+    membership = await _first_membership(unchecked, named)
     members = [name for name in named.stores if name in membership.stores]
     voters = members if two_suffice and len(members) >= QUORUM else named.voters(membership)
     stores = {name: unchecked.all_stores[name] for name in voters}
@@ -134,6 +134,24 @@ async def with_members(
     finally:
         await cancel_and_wait(keeping)
         await recorder.flush()
+
+
+async def _first_membership(parts: Components, named: ConfiguredStores) -> Membership:
+    """Read the membership without waiting for a silent store that is being replaced, while commits may wait.
+
+    The two stores that stay get each notice of that replacement. So if both answer, the others are not needed.
+    """
+    stores = parts.all_stores
+    if len(stores) <= STORES:
+        return await read_membership(stores, parts.keyring, parts.clock)
+    staying = {name: store for name, store in stores.items() if name not in {named.leaving, named.joining}}
+    of_all = asyncio.create_task(read_membership(stores, parts.keyring, parts.clock))
+    of_staying = asyncio.create_task(Driver(staying, parts.clock).run(newest_announcement(staying, parts.keyring)))
+    try:
+        await asyncio.wait({of_all, of_staying}, return_when=asyncio.FIRST_COMPLETED)
+        return of_all.result() if of_all.done() else of_staying.result()
+    finally:
+        await cancel_and_wait(of_all, of_staying)
 
 
 async def read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:

@@ -16,6 +16,7 @@ from urllib.parse import quote
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.notes import StoreAway
+from threefold.kernel.output.remedy import Command
 from threefold.kernel.store_kinds import Credential, kind_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
@@ -28,9 +29,14 @@ UNKNOWN_BUCKET: Final = "s3://address-unknown"  # the url of a store that the lo
 
 
 def lacks_credentials(settings: Settings, store: Store) -> bool:
+    """Decide whether the file of a store's secret is empty, or was deleted at the end of the store's replacement."""
+    reference = store.secret or ""
+    if not reference.startswith("file:"):
+        return False
+    if any(each.replaces == store.name for each in settings.store) and _is_unset(settings, reference):
+        return True
     with suppress(ThreefoldError):  # a missing file is an error of its own
-        reference = store.secret or ""
-        return reference.startswith("file:") and not settings.secret_bytes(reference).strip()
+        return not settings.secret_bytes(reference).strip()
     return False
 
 
@@ -95,6 +101,11 @@ def how_to_give(settings: Settings, store: Store) -> str:
     address = f"URL?name={store.name}" if store.url.startswith(UNKNOWN_BUCKET) else store_argument(store)
     folder = Path(settings.folder).absolute()
     return shlex.join(["threefold", "init", str(folder), "--from-stores", "--store", address])
+
+
+def replace_command(name: str, url: str = "URL") -> Command:
+    """Return the command that replaces a store. By default, the reader has to fill in the new store's address."""
+    return Command("store replace", name, url)
 
 
 def credential_hint(settings: Settings, store: Store) -> str:

@@ -66,6 +66,8 @@ def _key_follower(settings: Settings, opened: ObservedStore, config: StoreConfig
     store = next(each for each in settings.store if each.name == config.name)
 
     def read_config() -> StoreConfig:
+        if store.name == named_stores(settings).leaving and lacks_credentials(settings, store):
+            return config  # the end of a replacement deletes the key
         refresh_variables(key_variables(store.url, store.access_key_id, store.secret, store.key_passphrase))
         return config_of(settings, store)
 

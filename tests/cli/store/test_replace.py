@@ -132,5 +132,5 @@ async def test_the_command_waits_until_the_new_store_is_complete(monkeypatch: py
     monkeypatch.setattr(store_replace, "current_leader", read_leader)
     monkeypatch.setattr(store_replace, "_POLL_INTERVAL_S", 0.0)
     parts = Components(*cast("Any", (None, CLOCK, stores, None, KEYRING, None, JOINT.completed(), stores)))
-    await store_replace._ReplacementMonitor(parts, NAMED, NoProgress()).wait()
+    await store_replace.ReplacementMonitor(parts, NAMED, NoProgress()).wait()
     assert states == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import os
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from itertools import count
@@ -20,10 +21,11 @@ _numbers = count()
 
 
 class Uploads:
-    """``confirmed``: the SHA-256 of each path."""
+    """``confirmed``: the SHA-256 of each path. ``longest_s``: the longest time that one save has taken."""
 
     def __init__(self) -> None:
         self.confirmed: dict[str, str] = {}
+        self.longest_s = 0.0
 
     @asynccontextmanager
     async def running(self, primary: Cluster, folder: Path, clients: int = 3) -> AsyncIterator[None]:
@@ -45,7 +47,9 @@ class Uploads:
                     number = next(_numbers)
                     path, content = f"{number // 10}/{number}", os.urandom(2**20 + 1 if number % 25 == 0 else 5000)
                     save(folder / path, content)
+                    began = time.monotonic()
                     await connection.execute("INSERT INTO uploads VALUES (%s)", (path,))
+                    self.longest_s = max(self.longest_s, time.monotonic() - began)
                     if not warnings:
                         self.confirmed[path] = hashlib.sha256(content).hexdigest()
                     await delay(0.03)

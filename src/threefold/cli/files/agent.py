@@ -2,7 +2,8 @@
 
 The agent starts again, within its process, when its settings, its keys or the members have changed. Commits may wait
 for the agent, so it follows a key rotation or a store replacement without an operator's restart. Each start scans the
-folders, so changes of other settings are ignored. An idle agent only reads local files.
+folders, so changes of other settings are ignored, and a store that does not vote is left to the next start. A changed
+login is tested first (cli/shared/store_reload.py). An idle agent only reads local files.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ from typing import Final
 from threefold.cli.files.options import FilesRunOptions
 from threefold.cli.shared.common import execute, until_signal
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.cli.shared.store_reload import tables_in_use, with_tested_logins
 from threefold.health.alerts.last_alert import LastAlert
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import REPLACE_HINT
@@ -31,7 +33,7 @@ from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
 from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import STARTED_AFTER_S
 from threefold.settings.master_keys import keyring_from
-from threefold.settings.opened_stores import store_configs
+from threefold.settings.opened_stores import named_stores
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.stores.connecting.connection_policy import CallerRole
@@ -41,7 +43,7 @@ from threefold.storage.traffic.traffic_recorder import while_idle
 _KEY_POLL_S: Final = 2.0
 _MEMBERS_INTERVAL_S: Final = 10.0
 _UNKNOWN_KEY_PAUSE_S: Final = 60.0
-_USED_SECTIONS: Final = ("system", "keys", "store", "files", "locks", "recovery", "source")
+_USED_SECTIONS: Final = ("system", "keys", "files", "locks", "recovery", "source")
 
 _SWITCH_INTERVAL_S: Final = 0.0005  # how long a confirmation waits for a thread that scans
 
@@ -57,7 +59,6 @@ async def run_reopening(given: FilesRunOptions, agent_of: Callable[[Components],
                 "a running agent cannot change [system] name or its standby name",
                 hint="restart the agent, or restore the old settings",
             )
-        store_configs(new)
 
     reload = SettingsReload(given.config, check_usable, SystemClock(), log_event)
     before: Settings | None = None
@@ -79,19 +80,28 @@ async def run_reopening(given: FilesRunOptions, agent_of: Callable[[Components],
 async def _until_change(agent: Agent, parts: Components, reload: SettingsReload) -> Settings:
     """Run the agent, and return the settings for its next start."""
     joining = parts.membership.joining
-    if joining and joining not in parts.all_stores and (parts.membership.is_joint or len(parts.stores) < STORES):
+    is_known = joining in {*parts.all_stores, named_stores(parts.settings).leaving}
+    if joining and not is_known and (parts.membership.is_joint or len(parts.stores) < STORES):
         log_event(
             f"{joining} is not in these settings: files need both of {' and '.join(parts.stores)}",
             level="warning",
             hint="copy the [[store]] sections from the DRaaS server's settings",
         )
-    changed = asyncio.create_task(_changed_settings(parts.settings, reload))
-    tasks = [changed, *(asyncio.create_task(each) for each in (_work(agent, parts), _keys(parts), _members(parts)))]
+    newest = parts.settings
+
+    async def follow_settings() -> None:
+        nonlocal newest
+        while _used(newest, parts) == _used(parts.settings, parts):
+            newest = await reload.wait(newest, lambda: True, partial(with_tested_logins, parts))
+
+    tasks = [
+        asyncio.create_task(each) for each in (follow_settings(), _work(agent, parts), _keys(parts), _members(parts))
+    ]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         for task in done:
             task.result()
-        return changed.result() if changed in done else parts.settings
+        return newest
     finally:
         await cancel_and_wait(*tasks)
 
@@ -106,11 +116,10 @@ async def _work(agent: Agent, parts: Components) -> None:
         await parts.clock.sleep(_UNKNOWN_KEY_PAUSE_S)
 
 
-async def _changed_settings(current: Settings, reload: SettingsReload) -> Settings:
-    new = current
-    while all(getattr(new, name) == getattr(current, name) for name in _USED_SECTIONS):
-        new = await reload.wait(new, lambda: True)
-    return new
+def _used(settings: Settings, parts: Components) -> object:
+    """Return what the agent of ``parts`` would use of these settings."""
+    voters = parts.membership.stores or [each.name for each in settings.store if not each.replaces]
+    return [getattr(settings, name) for name in _USED_SECTIONS], tables_in_use(settings, voters)
 
 
 async def _keys(parts: Components) -> None:

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.serve_systems import MonitoredWork, serve_systems
+from threefold.cli.shared.store_reload import StoreReload
 from threefold.features.desk_feed.desk_feeder import DeskFeeder
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.failover.failover_checks import overdue_of
@@ -127,6 +128,18 @@ def _snapshot_tasks(parts: Components, feed: LeaderFeed, config: Path, turn: asy
     return tasks
 
 
+def _upkeep_tasks(parts: Components, feed: LeaderFeed, guard: GuardUpkeep, config: Path) -> dict[str, StartTask]:
+    """Create the tasks that keep the records in the stores, the emergency desk and the retention locks up to date."""
+    tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, log_event)}
+    tasks["the guard's records"] = guard.run
+    tasks["the search for a successor"] = guard.look_for_successor
+    tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
+    tasks["the emergency desk"] = _desk_feeder(parts, feed, config).run
+    if renewal := renewal_of(parts):
+        tasks["the locks"] = partial(keep_locked, renewal, parts.clock, log_event, parts.settings.locks.period)
+    return tasks
+
+
 def _desk_feeder(parts: Components, feed: LeaderFeed, config: Path) -> DeskFeeder:
     command = python_command("threefold", "desk", "feed", "--config", str(config.resolve()), "--json", "--quiet")
     file = SettingsFile(config, parts.settings, lambda _: None)
@@ -182,28 +195,23 @@ async def _protect(
     start = {"the mark of the start": partial(start_marks(found).show_start, APPLICATION_NAME, has_started, clock)}
     checks = partial(leader_checks, config)
     reopened_for: Membership | None = None
+    reload = StoreReload(config)
     async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents | start, clock, report):
         while not stop.is_set():
             try:
                 async with monitors.observing(found, open_parts(found, verb="protect"), checks) as (parts, feed):
-                    renewal = renewal_of(parts)
-                    tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
                     guard = GuardUpkeep(
                         parts, feed, last.following(active_site_reader(parts, overdue_of(parts, log_event)))
                     )
-                    tasks["the guard's records"] = guard.run
-                    tasks["the search for a successor"] = guard.look_for_successor
-                    tasks["the stored settings"] = SettingsKeeper(parts, feed, config).run
-                    tasks["the emergency desk"] = _desk_feeder(parts, feed, config).run
-                    tasks |= _snapshot_tasks(parts, feed, config, snapshot_turn)
-                    if renewal:
-                        tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
+                    tasks = _upkeep_tasks(parts, feed, guard, config) | _snapshot_tasks(
+                        parts, feed, config, snapshot_turn
+                    )
                     deployment = _deployment(found, parts, feed, lag, snapshot)
                     deployment = replace(deployment, on_judgement=guard.judged, copy_id=guard.copy_id)
                     if found.catch_up.token:
                         tasks["the catch-up listener"] = partial(serve_catch_up, parts, deployment.cache, report)
                     async with background_tasks(tasks, parts.clock, report):
-                        await protect_until(
+                        work = protect_until(
                             deployment,
                             guard.read_active_site,
                             wrapped_key=await wrapped_key_if_needed(found, parts.stores),
@@ -213,7 +221,12 @@ async def _protect(
                             stays=stays,
                             stop=stop,
                         )
+                        reloaded = await reload.run(work, parts)
+                if reloaded is None:
                     break
+                found = reloaded
+                # The election finds this process's own beacon at once. Another server may have taken over meanwhile.
+                take_over = take_over and not feed.has_led
             except StoreReplacedError as moved:
                 # If reopening has not helped, the settings may be those of an old machine.
                 if moved.membership == reopened_for and await _stays_replaced(moved, found, monitors, stop):

@@ -11,6 +11,7 @@ from pathlib import Path
 from threefold.cli.sentinel.options import SentinelOptions
 from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.serve_systems import serve_systems
+from threefold.cli.shared.store_reload import StoreReload
 from threefold.features.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
 from threefold.features.failover.detection.sentinel import run_sentinel
 from threefold.health.monitor.monitor_wiring import Monitors
@@ -43,7 +44,7 @@ def sentinel(given: SentinelOptions) -> None:
 async def _sentinel(
     monitors: Monitors,
     found: Settings,
-    _config: Path,
+    config: Path,
     stop: asyncio.Event,
     *,
     name: str,
@@ -52,26 +53,33 @@ async def _sentinel(
     writes: float,
 ) -> None:
     site = _local_site(found) if site is None else site
-    async with monitors.observing(found, open_parts(found, verb="sentinel")) as (parts, feed):
-        targets = [
-            MonitoredSite(each.name, conninfo_of(found, each.dsn), each.data_dir if _is_here(each.data_dir) else None)
-            for each in found.sites()
-        ]
-        monitor_id = MonitorId(name, site, parts.clock.new_id())
-        monitor = Monitor(
-            monitor_id,
-            targets,
-            parts.stores,
-            parts.keyring,
-            parts.clock,
-            publishes=True,
-            reads_reports=False,
-            write_period_s=writes,
-            period_s=period,
-            gate=calm_gate(parts) if period >= REPORT_INTERVAL_S else None,
-        )
-        monitor.report_leader_to(feed)
-        await run_sentinel(monitor, log_event, stop)
+    reload = StoreReload(config)
+    while True:
+        async with monitors.observing(found, open_parts(found, verb="sentinel")) as (parts, feed):
+            targets = [
+                MonitoredSite(
+                    each.name, conninfo_of(found, each.dsn), each.data_dir if _is_here(each.data_dir) else None
+                )
+                for each in found.sites()
+            ]
+            monitor_id = MonitorId(name, site, parts.clock.new_id())
+            monitor = Monitor(
+                monitor_id,
+                targets,
+                parts.stores,
+                parts.keyring,
+                parts.clock,
+                publishes=True,
+                reads_reports=False,
+                write_period_s=writes,
+                period_s=period,
+                gate=calm_gate(parts) if period >= REPORT_INTERVAL_S else None,
+            )
+            monitor.report_leader_to(feed)
+            reloaded = await reload.run(run_sentinel(monitor, log_event, stop), parts)
+        if reloaded is None:
+            return
+        found = reloaded
 
 
 def _local_site(found: Settings) -> str:

@@ -175,8 +175,8 @@ class KeyOptions(SystemOptions):
         return opener_from(self.passphrase_file, self.share_file)
 
     @asynccontextmanager
-    async def open(self, verb: str) -> AsyncIterator["Components"]:
-        """Open the stores; prompts for the passphrase if necessary. ``verb``: see `open_parts`."""
+    async def open(self, verb: str, *, two_suffice: bool = False) -> AsyncIterator["Components"]:
+        """Open the stores; prompts for the passphrase if necessary. `open_parts` explains the arguments."""
         from threefold.cli.shared.common import ask_opener, naming_stopped_stores
         from threefold.cli.shared.lost_settings import naming_other_systems
         from threefold.protect.components import open_parts
@@ -184,7 +184,9 @@ class KeyOptions(SystemOptions):
         with naming_stopped_stores(self.settings):
             async with (
                 naming_other_systems(self.settings),
-                open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb) as parts,
+                open_parts(
+                    self.settings, opener=self.opener, ask=ask_opener, verb=verb, two_suffice=two_suffice
+                ) as parts,
             ):
                 yield parts
 

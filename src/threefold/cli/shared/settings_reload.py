@@ -6,17 +6,22 @@ that results in equal settings (a comment, another order) is ignored.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import Report
 from threefold.settings.sections.sections import Settings, load
 
 _POLL_S: Final = 2.0
+_MAX_RETRY_S: Final = 30.0
+
+# Receives the settings in the file, and returns those that the process will use. Raises a ThreefoldError to refuse
+# them.
+Adopt = Callable[[Settings], Awaitable[Settings]]
 
 
 class SettingsReload:
@@ -32,8 +37,12 @@ class SettingsReload:
         self._report = report
         self._loaded = b""  # empty, so that the first poll loads the file: it may have changed since the start
 
-    async def wait(self, current: Settings, is_idle: Callable[[], bool]) -> Settings:
-        """Wait until the file has valid settings that differ from ``current`` and ``is_idle`` is true. Return them."""
+    async def wait(self, current: Settings, is_idle: Callable[[], bool], adopt: Adopt | None = None) -> Settings:
+        """Wait until the file has valid settings that differ from ``current`` and ``is_idle`` is true. Return them.
+
+        If ``adopt`` raises Unavailable, the same content is tried again: a provider can take a minute to accept a key.
+        """
+        refused, retry_at, retry_s = b"", 0.0, _POLL_S
         while True:
             await self._clock.sleep(_POLL_S)
             content = self._digest()
@@ -41,13 +50,20 @@ class SettingsReload:
             await self._clock.sleep(_POLL_S / 4)
             if content in {self._loaded, b""} or content != self._digest() or not is_idle():
                 continue
-            self._loaded = content
+            if content == refused and self._clock.monotonic() < retry_at:
+                continue
             try:
                 new = load(self._path)
                 self._check(new)
+                new = await adopt(new) if adopt else new
             except ThreefoldError as error:
-                self.report_refusal(error)
+                if content != refused:
+                    self.report_refusal(error)
+                retry_s = min(2 * retry_s, _MAX_RETRY_S) if content == refused else _POLL_S
+                refused, retry_at = content, self._clock.monotonic() + retry_s
+                self._loaded = b"" if isinstance(error, Unavailable) else content
                 continue
+            self._loaded, refused = content, b""
             if new != current:
                 self._report("settings reloaded", file=str(self._path))
                 return new

@@ -15,20 +15,30 @@ Rate = Annotated[
 ]
 
 
-class ReplaceOptions(KeyOptions, work="replace:replace"):
-    """Wait until a new store has replaced an old one, while commits continue.
+class ReplaceOptions(KeyOptions, work="replace_at_url:replace"):
+    """Replace a store by a new one, while commits continue. The old store may be lost.
 
-    First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Test it with --dry-run,
-    which asks for its key if that is missing. Then restart Threefold: it copies the data and switches to the
-    new store. This command shows the progress. The old store may already be lost.
+    It asks for the new store's key, tests it, and changes the settings. The running Threefold fills the new store and
+    switches to it. The command ends with a new recovery sheet and recovery file. It can be interrupted and repeated.
 
-    [bold]Example:[/] threefold store replace S3 --dry-run
+    Without URL, it follows a replacement that you have written into the settings: a [[store]] with replaces = "S2".
+
+    [bold]Example:[/] threefold store replace S2 sftp://ann@backup.example/~/dr
     """
 
     store: Annotated[str, typer.Argument(help="The store to replace.", metavar="STORE")]
+    url: Annotated[
+        str | None,
+        typer.Argument(
+            help="The new store, as for `threefold init --store`: an SFTP server, a bucket or a folder. Without a "
+            "terminal, its key is read from the variables of the old store's name, such as S2_KEY and S2_SECRET.",
+            metavar="URL",
+            show_default=False,
+        ),
+    ] = None
     dry_run: Annotated[
         bool,
-        typer.Option("--dry-run", help="Test the new store, keep its key if that is missing, and copy nothing."),
+        typer.Option("--dry-run", help="Only test the new store. Without URL, also keep its key if that is missing."),
     ] = False
     abandon: Annotated[
         bool, typer.Option("--abandon", help="Cancel the replacement, if the new store has not taken over yet.")

@@ -1,4 +1,4 @@
-"""`threefold store replace`: shows the progress of a store replacement, tests it, or abandons it.
+"""`threefold store replace` without a URL: follows, tests or abandons the replacement that the settings describe.
 
 The DRaaS server carries out the replacement (protect/leader/store_replacement.py). This command can be interrupted and
 run again at any time.
@@ -22,21 +22,19 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import duration, size
 from threefold.protect.components import Components
-from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.fill import AHEAD
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, change_membership, membership_in_log
 from threefold.protect.reports.leader_beacon import SILENCE_S, LeaderStatus, StoreLine
 from threefold.protect.reports.wake_up import current_leader
 from threefold.settings.deployment_reader import deployment_of
-from threefold.settings.no_credentials import keys_to_enter
+from threefold.settings.no_credentials import keys_to_enter, replace_command
 from threefold.settings.opened_stores import named_stores
-from threefold.settings.sections.sections import load
+from threefold.settings.sections.sections import Settings, load
 from threefold.settings.store_markers import mark_new_member
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
-from threefold.storage.quorum.store_status import REPLACE_PAGE
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT, Unknown
 from threefold.upkeep.prune.merged_listing import holdings
@@ -45,13 +43,12 @@ _POLL_INTERVAL_S: Final = 2.0
 _POLLS_PER_COUNT: Final = 5
 
 
-def replace(given: ReplaceOptions) -> None:
-    refuse_on_copy(given.settings, "store replace")
+def replace_as_configured(given: ReplaceOptions) -> None:
     named = named_stores(given.settings)
     if not named.joining or named.leaving != given.store:
         raise BadInput(
             f"no store in these settings replaces {given.store}",
-            hint=f'add a [[store]] with a new name and replaces = "{given.store}", as in {REPLACE_PAGE}',
+            hint=f"name the new store: {replace_command(given.store)}",
         )
     if given.dry_run and given.abandon:
         raise BadInput("--dry-run and --abandon cannot be combined", hint="use only one of them")
@@ -94,7 +91,7 @@ async def _follow(given: ReplaceOptions, named: ConfiguredStores) -> None:
         await _prepare(given, parts, named)
         started = parts.clock.monotonic()
         with given.output.progress() as progress:
-            membership = await _ReplacementMonitor(parts, named, progress).wait()
+            membership = await ReplacementMonitor(parts, named, progress).wait()
         seconds = parts.clock.monotonic() - started
     facts = {
         "stage": "replaced",
@@ -102,15 +99,23 @@ async def _follow(given: ReplaceOptions, named: ConfiguredStores) -> None:
         "generation": membership.generation,
         "seconds": round(seconds, 1),
     }
-    given.output.result(
+    given.output.report(
         facts,
         f"[green]{named.joining} has replaced {named.leaving}[/] (waited {duration(seconds)}).",
-        f"Now update the settings on every machine that uses these stores: remove {named.leaving} and `replaces`.",
+        f"Now update the settings on every machine that uses these stores: remove {named.leaving} and `replaces`. "
+        "This does it here, and renews the recovery sheet and the recovery file:",
+        f"  {escape(finishing_command(given.settings))}",
     )
 
 
+def finishing_command(settings: Settings) -> str:
+    """Return the command that carries the replacement in the settings through to its end."""
+    new = next(each for each in settings.store if each.replaces)
+    return replace_command(new.replaces or "", str(new.folder or new.url))
+
+
 @dataclass(slots=True)
-class _ReplacementMonitor:
+class ReplacementMonitor:
     """Polls the stores and shows the progress until the new three stores vote and the new one is complete."""
 
     parts: Components
@@ -140,7 +145,7 @@ class _ReplacementMonitor:
             if reached == "replaced" and line is not None and line.state == "voting":
                 return membership
             if now - beat_changed > SILENCE_S:
-                self._note_once("no DRaaS server is running: start `threefold protect` with these settings")
+                self._note_once("waiting: Threefold is not running. It makes the replacement when it is started")
             elif leader is not None and line is not None:
                 self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name} {line.reason}")
             elif leader is not None and now - beat_changed > 1 and polls > _POLLS_PER_COUNT:
@@ -153,7 +158,7 @@ class _ReplacementMonitor:
             await parts.clock.sleep(_POLL_INTERVAL_S)
 
     async def _update_progress(self) -> None:
-        total, copied = await _stored_bytes(self.parts, self.named)
+        total, copied = await stored_bytes(self.parts, self.named)
         copied, now = min(copied, total), self.parts.clock.monotonic()
         if self.first_count_at is None:
             self.first_count_at, self.first_count_bytes = now, copied
@@ -189,7 +194,7 @@ async def _announced_membership(parts: Components) -> Membership:
         return parts.membership
 
 
-async def _stored_bytes(parts: Components, named: ConfiguredStores) -> tuple[int, int]:
+async def stored_bytes(parts: Components, named: ConfiguredStores) -> tuple[int, int]:
     """The number of bytes in the fullest of the remaining stores, and in the new store."""
     stored: dict[str, int] = {}
     unanswered: dict[str, str] = {}
@@ -206,7 +211,7 @@ async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
         joining = parts.all_stores[named.joining]
         probed = await probe(joining, parts.clock)
         format_object = await joining.read(object_keys.FORMAT)
-        total, copied = await _stored_bytes(parts, named)
+        total, copied = await stored_bytes(parts, named)
         current_stage = stage(named, await _announced_membership(parts))
     if not probed.passed:
         hint = format_object.hint if isinstance(format_object, Unknown) else ""
@@ -230,7 +235,7 @@ async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
         facts,
         f"{named.joining} passes all tests (a create takes {probed.create_p50 * 1000:.0f} ms). "
         f"{size(left)} must be copied.",
-        f"After a restart, Threefold copies them, and then {named.joining} replaces {named.leaving}.",
+        f"At the latest after a restart, Threefold copies them, and then {named.joining} replaces {named.leaving}.",
         *(restart_lines(given.settings) if running_services(given.settings.folder) else ()),
     )
 

@@ -19,8 +19,17 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.settings.sections.desk_section import KEY_FILE
-from threefold.settings.sections.sections import load_tables
-from threefold.settings.sections.toml_tables import off_paths, with_key, without_off
+from threefold.settings.sections.sections import Settings, load_tables
+from threefold.settings.sections.store_section import SECRET_FILES
+from threefold.settings.sections.toml_tables import (
+    Tables,
+    off_paths,
+    with_key,
+    with_store_after,
+    without_off,
+    without_store,
+    without_store_key,
+)
 
 
 def change_settings(config: Path, text: str, secrets: Mapping[str, str]) -> None:
@@ -60,14 +69,64 @@ def set_receivers(config: Path, given: Unattended, *, without: Collection[str] =
         values.pop("webhook_messages", None)  # the receiver may rely on the messages that it has got so far
     secrets = {}
     for name, secret in given.secrets().items():
-        secrets[_secret_path(config, name)] = secret
-        values[name.removeprefix("alerts.")] = f"file:{_secret_path(config, name)}"
+        secrets[secret_path(config, name)] = secret
+        values[name.removeprefix("alerts.")] = f"file:{secret_path(config, name)}"
     change_settings(config, _with_alerts(text_file.read_text(config), values), secrets)
+
+
+def with_successor(config: Path, settings: Settings, table: Tables, *, keeps_old: bool) -> str:
+    """Return the text of the settings with the ``table`` of a store that replaces another. Raises BadInput.
+
+    An earlier successor is left out, and without ``keeps_old`` so is the store that is being replaced.
+    """
+    text = text_file.read_text(config)
+    old = table["replaces"]
+    earlier = next((each.name for each in settings.store if each.replaces), "")
+    others = [each.name for each in settings.store if each.name != earlier]
+    text = with_store_after(without_store(text, earlier), old if old in others else others[-1], table)
+    text = text if keeps_old else without_store(text, old)
+    if table not in parse_toml(text, str(config))["store"]:
+        raise BadInput(f"cannot add a store to {config}", hint="write each store there as a table [[store]]")
+    load_tables(config, parse_toml(text, str(config)))
+    return text
+
+
+def finish_replacement(config: Path, settings: Settings, old: str, new: str) -> None:
+    """Remove the store ``old`` and its secrets, now that ``new`` has replaced it. Raises BadInput.
+
+    ``settings`` may have the old store's table. Its secrets go first, so that a repetition can still find them.
+    """
+    text = without_store_key(without_store(text_file.read_text(config), old), new, "replaces")
+    load_tables(config, parse_toml(text, str(config)))
+    _delete_secrets(config, text, settings, old)
+    if text != text_file.read_text(config):
+        replace_settings(config, text)
+
+
+def _delete_secrets(config: Path, text: str, settings: Settings, name: str) -> None:
+    """Delete the files in secrets/ of a store that the new ``text`` of the settings lacks. Raises BadInput.
+
+    A file stays if that text names it, or the settings of another system in the folder.
+    """
+    folder = config.resolve().parent
+    tables = [each for each in settings.store if each.name == name]
+    paths = [path for each in tables for path in (each.secret, *each.references.values(), each.ca_file) if path]
+    paths += [secret_path(config, f"{name}.{ending}") for ending in (*SECRET_FILES.values(), "pem")]
+    try:
+        others = [
+            each.read_text(errors="replace") for each in folder.glob("*.toml") if each.resolve() != config.resolve()
+        ]
+        for file in (folder / str(each).removeprefix("file:") for each in paths):
+            is_used = any(f"{local_files.SECRETS}/{file.name}" in each for each in (text, *others))
+            if file.parent == folder / local_files.SECRETS and not is_used:
+                file.unlink(missing_ok=True)
+    except OSError as error:
+        raise BadInput(f"cannot delete the key of {name}: {error.strerror}", hint="run the command with sudo") from None
 
 
 def set_desk(config: Path, url: str, key: str) -> None:
     """Name the emergency desk in [desk], and store its key. Raises BadInput."""
-    path = _secret_path(config, KEY_FILE)
+    path = secret_path(config, KEY_FILE)
     text = without_off(text_file.read_text(config), [("desk", "url"), ("desk", "key")])
     if not re.search(r"^\[desk\]", text, re.MULTILINE):
         text += "\n[desk]\n"
@@ -75,7 +134,7 @@ def set_desk(config: Path, url: str, key: str) -> None:
     change_settings(config, with_key(text, "desk", "url", url), {path: key})
 
 
-def _secret_path(config: Path, name: str) -> str:
+def secret_path(config: Path, name: str) -> str:
     """Return the path of a secret's file. The systems of /etc/threefold share a folder, so they add their names."""
     prefix = "" if config.resolve().name == local_files.SETTINGS else f"{config.resolve().stem}."
     return local_files.secret_file(f"{prefix}{name}")

@@ -25,6 +25,7 @@ class LeaderFeed:
 
     def __init__(self) -> None:
         self.status: LeaderStatus | None = None
+        self.has_led = False  # this process has been the leader
         self.commit_wait = Histogram()
         self.line = LineMeter()
         self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
@@ -54,6 +55,7 @@ class LeaderFeed:
     def written(self, status: LeaderStatus, behind_bytes: Mapping[str, int], now: float) -> None:
         """Record the status that this process, as the leader, has just built."""
         self.status, self.behind_bytes, self._own = status, behind_bytes, True
+        self.has_led = True
         self._idle_since = min(self._idle_since, now) if status.idle_s else inf
         self._changed_at = self._observed_at = self._unchanged_since = now
 

@@ -9,8 +9,9 @@ import json
 import re
 import tomllib
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
+from itertools import dropwhile
 from typing import Any, Final
 
 Tables = dict[str, Any]
@@ -18,6 +19,7 @@ KeyPath = tuple[str | int, ...]  # such as ("drill", "plan", 0, "command")
 
 OFF: Final = "#off "
 _BARE_KEY: Final = re.compile(r"[A-Za-z0-9_-]+")
+_STORE_HEADER: Final = re.compile(r"\s*\[\[\s*store\s*\]\]")
 _HEADER: Final = re.compile(r"^(?=[ \t]*(?:#off )?\[)", re.MULTILINE)
 FILE_KEYS: Final = frozenset({"ca_file", "smtp_ca_file", "tls_certificate", "tls_key", "prices"})  # each names a file
 
@@ -144,6 +146,47 @@ def leaves_of(path: KeyPath, value: Any) -> Iterator[tuple[KeyPath, Any]]:
             yield from leaves_of((*path, key), each)
     else:
         yield path, value
+
+
+def with_store_after(text: str, name: str, table: Tables) -> str:
+    """Add a table [[store]] below the last key of the store with this name."""
+
+    def add(keys: list[str], rest: list[str]) -> list[str]:
+        return [*keys, "", *to_text({"store": [table]}).splitlines(), *rest]
+
+    return _with_lines_of_store(text, name, add)
+
+
+def without_store(text: str, name: str) -> str:
+    """Delete the table [[store]] with this name. Its lines of comment stay, because they may be about another table."""
+
+    def delete(keys: list[str], rest: list[str]) -> list[str]:
+        comments = [line for line in keys if _is_comment(line) and not line.startswith(OFF)]
+        return [*comments, *dropwhile(lambda line: not line.strip(), rest)]
+
+    return _with_lines_of_store(text, name, delete)
+
+
+def without_store_key(text: str, name: str, key: str) -> str:
+    """Delete a key of one line from the table [[store]] with this name."""
+    return _with_lines_of_store(
+        text, name, lambda keys, rest: [*(line for line in keys if line.partition("=")[0].strip() != key), *rest]
+    )
+
+
+def _with_lines_of_store(text: str, name: str, change: Callable[[list[str], list[str]], list[str]]) -> str:
+    """Let ``change`` rewrite a store's table. It gets the lines up to the last key, and those up to the next table."""
+    blocks = _HEADER.split(text)
+    for number, block in enumerate(blocks):
+        if _STORE_HEADER.match(block) and tomllib.loads(block)["store"][0].get("name") == name:
+            lines = block.splitlines()
+            end = max(place for place, line in enumerate(lines) if line.strip() and not _is_comment(line)) + 1
+            blocks[number] = "".join(f"{line}\n" for line in change(lines[:end], lines[end:]))
+    return "".join(blocks)
+
+
+def _is_comment(line: str) -> bool:
+    return line.lstrip().startswith("#")
 
 
 def dotted(path: KeyPath) -> str:

@@ -59,7 +59,6 @@ class KeyFollower:
         self._used = self._seen = SigningAccess.of(config)
         self._retry_at = 0.0
         self._retry_s = POLL_S
-        self._test_folder = f"probe/{clock.new_id()}"
 
     async def run(self) -> None:
         """Look for a new key regularly, until cancelled."""
@@ -91,11 +90,10 @@ class KeyFollower:
         """Open a client with the new key, test it, and let the store use it. Raises why it cannot be used."""
         had_key = self._used.config.secret_access_key != ""
         if had_key and location_of(access.config) != location_of(self._used.config):  # at Azure, the id is the account
-            raise self._other_store()
+            raise _other_store(self._store)
         client = self._open_client(access.config)
         try:
-            await self._test_reading(client)
-            await self._test_writing(client)
+            await try_client(self._store, client, self._clock)
         except BaseException:
             await client.close()
             raise
@@ -103,32 +101,42 @@ class KeyFollower:
         self._used = access
         self._report("the new access key is in use", store=self._store.name)
 
-    async def _test_reading(self, client: ObjectStore) -> None:
-        """Check that the client lists, and reads the same log. Two accounts can each have a bucket of one name."""
-        found = await client.read(_LOG_IDENTITY)
-        _require(found)
-        known = await self._store.read(_LOG_IDENTITY)
-        if isinstance(known, bytes) and known != found:
-            raise self._other_store()
-        _require(await client.list(self._test_folder))
 
-    async def _test_writing(self, client: ObjectStore) -> None:
-        """Check that the client writes and deletes, if this process has done so. A reader's key needs neither."""
-        done = {each.operation for each in self._store.traffic() if each.requests > each.unknown}
-        if done.isdisjoint({StoreOperation.CREATE, StoreOperation.WRITE}):
-            return
-        key = f"{self._test_folder}/key"
-        _require(await client.create(key, b"test"))
-        deleted = await client.delete([key])
-        if deleted is not None and await self._store.delete([key]) is None:
-            _require(deleted)
+async def try_client(store: ObservedStore, client: ObjectStore, clock: Clock) -> None:
+    """Test that ``client`` can take the place of the store's present one. Raises BadInput, Unavailable."""
+    folder = f"probe/{clock.new_id()}"
+    await _test_reading(store, client, folder)
+    await _test_writing(store, client, folder)
 
-    def _other_store(self) -> BadInput:
-        """Build the error for a key that opens another bucket."""
-        return BadInput(
-            f"the new key of {self._store.name} leads to another bucket",
-            hint="use a key of the same account, or see docs/howto/replace-a-store.md",
-        )
+
+async def _test_reading(store: ObservedStore, client: ObjectStore, folder: str) -> None:
+    """Check that the client lists, and reads the same log. Two accounts can each have a bucket of one name."""
+    found = await client.read(_LOG_IDENTITY)
+    _require(found)
+    known = await store.read(_LOG_IDENTITY)
+    if isinstance(known, bytes) and known != found:
+        raise _other_store(store)
+    _require(await client.list(folder))
+
+
+async def _test_writing(store: ObservedStore, client: ObjectStore, folder: str) -> None:
+    """Check that the client writes and deletes, if this process has done so. A reader's key needs neither."""
+    done = {each.operation for each in store.traffic() if each.requests > each.unknown}
+    if done.isdisjoint({StoreOperation.CREATE, StoreOperation.WRITE}):
+        return
+    key = f"{folder}/key"
+    _require(await client.create(key, b"test"))
+    deleted = await client.delete([key])
+    if deleted is not None and await store.delete([key]) is None:
+        _require(deleted)
+
+
+def _other_store(store: ObservedStore) -> BadInput:
+    """Build the error for a key that opens another bucket."""
+    return BadInput(
+        f"the new key of {store.name} leads to another bucket",
+        hint=f"use a key of the same account, or move the store: threefold store replace {store.name} URL",
+    )
 
 
 def _require(answer: object) -> None:

@@ -80,7 +80,9 @@ def store_tables(
 ) -> list[dict[str, object]]:
     """Return the [[store]] tables. ``ports`` has one for each store, which only a `DiskStoreChoice` uses."""
     return [
-        each.store.model_dump(exclude_defaults=True) if isinstance(each, RemoteStoreChoice) else _own(each, port)
+        each.store.model_dump(exclude_defaults=True)
+        if isinstance(each, RemoteStoreChoice)
+        else served_table(each, port)
         for each, port in zip(stores, ports, strict=True)
     ]
 
@@ -125,7 +127,8 @@ def _settings(choices: Choices) -> str:
     return "\n".join(tables)
 
 
-def _own(disk: DiskStoreChoice, port: int) -> dict[str, object]:
+def served_table(disk: DiskStoreChoice, port: int) -> dict[str, object]:
+    """Return the table of a store that `threefold up` serves at this port."""
     name = disk.name
     return {
         "name": name,
