@@ -52,8 +52,9 @@ async def test_a_clone_takes_over_and_the_original_goes_back() -> None:
 
         old = Guide("docs/howto/old-machine-is-back.md", shell, {})
         await status_says("dr", "this primary was replaced at")
-        await old.run()
-        assert "The wait is taken back" in await old.run()
+        assert "This machine is retired" in await old.run()
+        assert "it is retired" in await old.run()
+        assert "The retirement is taken back" in await old.run()
         await old.start(UP)
         await status_says("clone", "this primary was replaced at")
         await old.rest()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 
@@ -98,7 +99,7 @@ async def test_the_old_machine_confirms_nothing_and_names_its_successor(change: 
                 assert not commit.done(), "a replaced primary has confirmed a commit"
                 if "the guard does not end that" in system.guard.output:
                     break
-            alert = str(await system.alert("fault_began", "guard-not-acting"))
+            alert = str(await system.alert("fault_began", f"not-production/{socket.gethostname()}"))
             assert (_REPLACED in alert, "--now" in alert) == (True, False)
 
             standing = (await old.status_when(lambda status: status["standing"]["replaced_by"]))["standing"]

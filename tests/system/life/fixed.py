@@ -1,7 +1,7 @@
 """Lists the lives that the tests play. Together they have every kind of step."""
 
 LIVES = {
-    "old-site-boots": "begin a; off a; recover b; protect b; off b; boot a; boot b",
+    "old-site-boots": "begin a; off a; recover b; protect b; off b; boot a; boot b; retire a",
     "rehearsal-and-clone": "begin a; recover b quiet; rehearse b; clone c; boot c",
     "files-later": "begin a archive; damage a quiet; destroy a; recover b to=1 later; protect b",
     "wrong-moment-first": """

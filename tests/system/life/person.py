@@ -395,6 +395,15 @@ class Person:
             return
         checks.until_protected(site)
 
+    def retire(self, site: Site) -> None:
+        """Retires a replaced site, whose waiting commits must not return, and then switches it off for good."""
+        site.threefold(f"down {DISK}/dr --retire --admin {SUPERUSER}").result()
+        site.services = []
+        checks.waiting_commits(self._world)
+        if site.application.sql("SHOW transaction_read_only") != [("on",)]:
+            self._world.fault("one history", f"the application can still write at {site.name}, which is retired")
+        self.destroy(site)
+
     def detach(self, site: Site) -> None:
         site.threefold(f"down {DISK}/dr --release --admin {SUPERUSER}").result()
         site.services = []

@@ -218,6 +218,7 @@ class Situation:
             and site.online
             and not site.paired
             and not self.having(Role.CANDIDATE),
+            "retire": site.role is Role.REPLACED and site.online and self.healthy and not self._paired,
             "detach": site.role is Role.COPY and site.online and not site.has_old_settings,
             "failback": site.paired and site.role is Role.REPLACED and self.healthy and self._production_is_paired,
             "upgrade": leads and self.released,
@@ -343,9 +344,9 @@ class Situation:
         match step.verb:
             case "cut" | "reconnect":
                 site.cut = step.verb == "cut"
-            case "off" | "destroy" | "clone" | "boot":
+            case "off" | "destroy" | "retire" | "clone" | "boot":
                 site.running = step.verb == "boot"
-                site.destroyed = step.verb == "destroy"
+                site.destroyed = step.verb in {"destroy", "retire"}
             case "image" | "roll_back":
                 site.has_image = step.verb == "image"
             case "recover" if former := self.sites.get(step.value("reuse")):

@@ -17,7 +17,7 @@ from tests.system.life.situation import Situation, possible
 from tests.system.life.steps import CHANGES, Step, parse, written
 
 _VERBS = {*WEIGHTS, *CHANGES, "begin", "destroy", "idle", "protect", "rehearse"}
-_NOT_BY_DEFAULT = {"connect_desk", "survive_attack"}
+_NOT_BY_DEFAULT = {"connect_desk", "retire", "survive_attack"}
 _FIRST = Content(frozenset({1}), {"old": "1"}, {"old": "1"})
 _PROMISED = Content(frozenset({1, 2}), {"offer": "2"}, {"offer": "2"})
 _UNPROTECTED = Content(frozenset({1, 2, 3}), {"offer": "3"}, {"offer": "3"})

@@ -24,6 +24,10 @@ class DownOptions(Options, work="run:down"):
     other synchronous standbys stay. It then removes the folder's services and timers, and stops the guard. The folder
     and the stores are kept. See docs/howto/leave.md.
 
+    [bold]On a machine that a recovery has replaced[/], add --retire. Its applications can then save nothing, also
+    after a reboot, and the superuser can still read the data. It also removes the services and timers. On any other
+    machine, it changes nothing. See docs/howto/old-machine-is-back.md.
+
     [bold]Examples:[/]
 
     threefold down crm
@@ -31,6 +35,8 @@ class DownOptions(Options, work="run:down"):
     threefold down crm --release
 
     threefold down crm --release --drop-slot --drop-role
+
+    threefold down crm --retire
     """
 
     folder: HomeFolder = CURRENT_FOLDER
@@ -44,10 +50,17 @@ class DownOptions(Options, work="run:down"):
     drop_role: Annotated[
         bool, typer.Option("--drop-role", help="With --release: drop Threefold's role and its lines in pg_hba.conf.")
     ] = False
+    retire: Annotated[
+        bool,
+        typer.Option("--retire", help="On a replaced machine: keep applications from saving, and remove the services."),
+    ] = False
+    unretire: Annotated[
+        bool, typer.Option("--unretire", help="Take --retire back: let the applications log in again.")
+    ] = False
     admin: Annotated[
         str | None,
         typer.Option(
-            help="The superuser for --release, as for `threefold up`. Default: the one that `init` found.",
+            help="The superuser for these changes, as for `threefold up`. Default: the one that `init` found.",
             metavar="LOGIN",
         ),
     ] = None

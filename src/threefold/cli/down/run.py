@@ -28,21 +28,29 @@ def down(given: DownOptions) -> None:
         raise NoSettings(
             f"there is no threefold.toml in {given.folder}", hint=f"name the folder: threefold down DIR; {IF_LOST}"
         )
-    for option, is_given in {"admin": given.admin, "drop-slot": given.drop_slot, "drop-role": given.drop_role}.items():
-        if is_given and not given.release:
-            raise BadInput(f"--{option} requires --release", hint="add --release")
-    if given.release:
+    _check_options(given)
+    if given.retire or given.unretire:
+        from threefold.cli.down import retire  # noqa: PLC0415 - stopping needs no valid settings
+
+        if given.retire:
+            retire.retire(given, lambda: _stop_servers(home, output))
+        else:
+            retire.unretire(given)
+    elif given.release:
         from threefold.cli.down.leave import leave  # noqa: PLC0415 - stopping needs no valid settings
 
         leave(given, lambda: _stop_servers(home, output))
     elif services := _services_without_up(home):
         folder = escape(shlex.quote(str(home)))
-        output.result(
-            {"folder": home, "stopped": [], "services": services},
-            f"systemd runs {folder}, so nothing was stopped.",
+        ways_on = [
             f"  to leave Threefold:  threefold down {folder} --release",
             f"  to restart it:       threefold service restart {folder}",
             f"  to stop it for now:  systemctl stop {' '.join(each for each in services if '-guard@' not in each)}",
+        ]
+        output.result(
+            {"folder": home, "stopped": [], "services": services},
+            f"systemd runs {folder}, so nothing was stopped.",
+            *(_advice_if_replaced(home, output) or ways_on),
         )
     else:
         stopped = _stop_servers(home, output)
@@ -52,6 +60,29 @@ def down(given: DownOptions) -> None:
             f"Stopped: {', '.join(stopped)}.{_assurance(home)}" if stopped else f"No server of {home} runs.",
             *lines,
         )
+
+
+def _check_options(given: DownOptions) -> None:
+    """Raise BadInput for options that exclude each other, or lack another."""
+    modes = {"--release": given.release, "--retire": given.retire, "--unretire": given.unretire}
+    chosen = [option for option, is_given in modes.items() if is_given]
+    if len(chosen) > 1:
+        raise BadInput(f"{' and '.join(chosen)} exclude each other", hint="give only one of them")
+    for option, is_given in {"--drop-slot": given.drop_slot, "--drop-role": given.drop_role}.items():
+        if is_given and not given.release:
+            raise BadInput(f"{option} requires --release", hint=f"omit {option}" if chosen else "add --release")
+    if given.admin and not chosen:
+        raise BadInput("--admin requires --release or --retire", hint="add one of them, or omit --admin")
+
+
+def _advice_if_replaced(home: Path, output: Output) -> list[str]:
+    """Return the lines for a replaced machine, and none for any other."""
+    from threefold.cli.shared.existing_database import advice_if_replaced  # noqa: PLC0415 - slow imports
+    from threefold.settings.sections.sections import load  # noqa: PLC0415
+
+    with suppress(ThreefoldError):
+        return execute(advice_if_replaced(load(home / local_files.SETTINGS)), output)
+    return []
 
 
 def _assurance(home: Path) -> str:

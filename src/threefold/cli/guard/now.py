@@ -32,7 +32,7 @@ from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.policy import Reading
 from threefold.protect.guard.process_lock import guard_is_frozen, is_running, start_guard
 from threefold.protect.leader.primary_watch import PrimaryLink
-from threefold.protect.leader.production_choice import judge_despite
+from threefold.protect.leader.production_choice import is_replaced, judge_despite
 from threefold.protect.primary.active_site import GUARD_SESSION, UNABLE_GUARD_SESSION, PrimaryAddress
 from threefold.protect.primary.commit_wait import problems
 from threefold.settings.sections.sections import Settings
@@ -41,6 +41,7 @@ _TIMEOUT_S: Final = 40.0
 _UNABLE_S: Final = 8.0  # a guard that expects to fail still tries
 _POLL_S: Final = 0.2
 _SESSION: Final = "threefold decision"
+_DEPOSED_HINT: Final = "commits would be lost here: stop the application, and see `threefold status`"
 _UNRECORDED: Final = (
     "Too few stores answer to tell whether another site has taken over. A recovery can warn of this period only if "
     "at least one store answers during it."
@@ -48,6 +49,16 @@ _UNRECORDED: Final = (
 
 
 async def go_on_now(given: GuardOptions) -> None:
+    """Let commits return. On a replaced machine, no error offers another way to do that."""
+    try:
+        await _go_on(given)
+    except ThreefoldError as error:
+        if await is_replaced(given.settings):
+            error.hint = _DEPOSED_HINT
+        raise
+
+
+async def _go_on(given: GuardOptions) -> None:
     settings, output = given.settings, given.output
     if obstacle := settings.needs_unlimited_wait:
         raise Refused(f"the guard cannot be used with {obstacle}", hint=setup_of(settings).way_out)
@@ -57,8 +68,7 @@ async def go_on_now(given: GuardOptions) -> None:
     async with aclosing(await _open_session(primary)) as session:
         reading = await session.read()
         if deposed := knowledge.deposed(reading.server):
-            hint = "its commits would be lost: stop the application here, and see `threefold status`"
-            raise Refused(f"this primary must not confirm commits: {deposed}", hint=hint)
+            raise Refused(f"this primary must not confirm commits: {deposed}", hint=_DEPOSED_HINT)
         await _require_our_wait(primary)
         if not reading.ours or works:
             text = "The protection works, and commits return" if reading.ours else "Commits do not wait for Threefold"

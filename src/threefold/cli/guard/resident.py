@@ -228,7 +228,7 @@ class RecorderProcess:
     def _write(self, order: Order) -> None:
         if self._pipe is not None and order != self._sent:
             self._sent = order
-            self._pipe.write(json.dumps(asdict(order)).encode() + b"\n")
+            self._pipe.write(json.dumps(asdict(order), default=sorted).encode() + b"\n")
 
     async def _receive(self, pipe: asyncio.StreamReader) -> None:
         while line := await asyncio.wait_for(pipe.readline(), _SILENT_S):

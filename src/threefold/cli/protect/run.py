@@ -44,7 +44,7 @@ from threefold.protect.leader.background_tasks import StartTask, background_task
 from threefold.protect.leader.draas_server import protect as protect_until
 from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_comparison import FormerSystem
-from threefold.protect.leader.production_choice import judge_after_failure, with_way_back
+from threefold.protect.leader.production_choice import judge_after_failure, refuse_take_over_if_retired, with_way_back
 from threefold.protect.leader.site_paths import spool_of
 from threefold.protect.leader.snapshot_process import run_at_low_priority
 from threefold.protect.leader.stream import Durability
@@ -185,6 +185,8 @@ async def _protect(
     stays: bool,
 ) -> None:
     """Protect one system until ``stop`` is set."""
+    if take_over:
+        refuse_take_over_if_retired(found)
     note_in_use(config)
     agent, snapshot = agent_of(found, config), snapshot_command(config)
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from contextlib import suppress
 from functools import cache, partial
@@ -20,12 +21,15 @@ from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts
+from threefold.protect.guard.guard_wiring import guard_files
 from threefold.settings.price_table import terms_of
-from threefold.settings.sections.sections import load
+from threefold.settings.sections.sections import Settings, load
 
 _NICENESS: Final = 10
+_STANDING_POLL_S: Final = 5.0
 
 
 def watch(given: WatchOptions) -> None:
@@ -47,14 +51,32 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
     """Read settings and keys again whenever the watcher returns: a store or the master key may have been replaced."""
     settings, opener, ask = given.settings, given.opener, cache(ask_opener)
     while True:
+        await _until(settings, is_replaced=False)
         try:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
-                await watch_log(_setup(parts, given), health)
+                await _watch_unless_replaced(_setup(parts, given), health, settings)
         except Unavailable as error:
             log_event("cannot check for mass changes", level="warning", **error.for_log())
             await SystemClock().sleep(settings.alerts.interval.total_seconds())
         with suppress(BadInput):  # the file may be in an editor
             settings = load(given.config)
+
+
+async def _watch_unless_replaced(setup: WatchSetup, health: WatchHealth, settings: Settings) -> None:
+    """Watch until this machine is replaced. The log is then production's, whose watcher reports its changes."""
+    tasks = [asyncio.create_task(each) for each in (watch_log(setup, health), _until(settings, is_replaced=True))]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        for task in done:
+            task.result()
+    finally:
+        await cancel_and_wait(*tasks)
+
+
+async def _until(settings: Settings, *, is_replaced: bool) -> None:
+    """Wait until the folder says that its primary has a successor, or no longer says so."""
+    while (guard_files(settings).successor() is not None) != is_replaced:
+        await SystemClock().sleep(_STANDING_POLL_S)
 
 
 def _setup(parts: Components, given: WatchOptions) -> WatchSetup:

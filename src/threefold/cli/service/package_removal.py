@@ -32,6 +32,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.kernel.process.child_process import python_command, start_child
 from threefold.postgres.replication.connection import ReplicationLink
+from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.primary.manager_advice import released_names
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
@@ -49,6 +50,7 @@ class Answer(StrEnum):
 
     WAITS = "waits"
     FREE = "free"
+    REPLACED = "replaced"  # they wait, and must never return
 
 
 def obstacles(home: Path) -> list[Refused]:
@@ -86,6 +88,9 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
         name = config.parent
         command = f"sudo threefold down {shlex.quote(str(name))} --release --drop-slot"
         hint = f"end the protection first; omit --drop-slot if you will reinstall:\n  {command}"
+        if answer == Answer.REPLACED:
+            hint = f"retire it first:\n  sudo threefold down {shlex.quote(str(name))} --retire"
+            return Refused(f"the database of {name} was replaced, and is not retired", hint=hint)
     else:
         name = config
         hint = f"release them first, on the primary:\n  {_RELEASE_BY_SQL}"
@@ -147,11 +152,16 @@ async def _ask_primary(config: Path) -> Answer:
     home = Home(config.parent, load(config))
     if home.owns_primary:
         return Answer.FREE  # it runs only with `up`, which is an obstacle of its own
+    if guard_files(home.settings).is_retired():
+        return Answer.FREE  # its applications are meant to stay closed out
     _, active = await active_primary(home, _STORES_TIMEOUT_S)
     primary = active or configured_primary(home)
     async with await ReplicationLink.connect(primary.dsn, application_name="threefold package") as link:
         names = await link.show("synchronous_standby_names")
-    return Answer.FREE if released_names(names) is None else Answer.WAITS
+    if released_names(names) is None:
+        return Answer.FREE
+    is_replaced = config.name == local_files.SETTINGS and guard_files(home.settings).successor() is not None
+    return Answer.REPLACED if is_replaced else Answer.WAITS
 
 
 def _answer(config: Path) -> str:

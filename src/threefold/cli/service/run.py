@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import suppress
 from pathlib import Path
 
 from rich.table import Table
@@ -30,9 +31,11 @@ from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, un
 from threefold.host.systemd.units import is_bridge, parse_roles
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.user_shell import calling_shell
 from threefold.kernel.output.words import plural
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.settings.sections.sections import load
 
 
 def install(given: InstallOptions) -> None:
@@ -102,6 +105,13 @@ def restart(given: RestartOptions) -> None:
     output.result({"restarted": names}, f"Restarted {plural(len(names), 'service')}.")
 
 
+def _is_replaced(folder: Path) -> bool:
+    """Decide whether a folder remembers that its primary has a successor."""
+    with suppress(ThreefoldError):
+        return guard_files(load(folder / local_files.SETTINGS)).successor() is not None
+    return False
+
+
 def uninstall(given: UninstallOptions) -> None:
     _require_one(given.name, given.every, "uninstall")
     output, name = given.output, _system_named(given.name)
@@ -112,6 +122,10 @@ def uninstall(given: UninstallOptions) -> None:
     if units and not given.dry_run:
         become_root()
         remove_units(names)
+    if units and (folder := units[0].folder) and name and _is_replaced(folder):
+        retire = f"threefold down {shlex.quote(str(folder))} --retire"
+        output.warn(f"this primary was replaced; to keep its application from saving: {retire}")
+        removed_roles.clear()  # the other warnings say how to end the wait of commits
     if ProcessRole.PROTECT in removed_roles:
         output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
         if (folder := units[0].folder) and name and (folder / local_files.SETTINGS).exists():

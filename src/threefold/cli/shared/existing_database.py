@@ -26,16 +26,14 @@ from threefold.protect.components import primary_of
 from threefold.protect.guard import process_lock
 from threefold.protect.guard.guard_process import guard_pid
 from threefold.protect.guard.guard_wiring import guard_files
+from threefold.protect.leader.production_choice import is_replaced, retire_command
 from threefold.protect.primary.cluster_manager import Tool
 from threefold.protect.primary.manager_advice import REMOVE_HOOK, drop_slot
 from threefold.protect.production.standing import ProductionRole
 from threefold.settings.home import Home
+from threefold.settings.sections.sections import Settings
 
-_NOT_PRODUCTION: dict[ProductionRole | None, str] = {
-    ProductionRole.COPY: "This database is a copy. Threefold's folder here still has production's keys.",
-    ProductionRole.REPLACED: "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]\n"
-    "Keep the application stopped, copy what you need, and stop this PostgreSQL.",
-}
+_COPY = "This database is a copy. Threefold's folder here still has production's keys."
 
 
 def administrator(login: str, home: Home, output: Output, show: Callable[[str], None] | None = None) -> Administrator:
@@ -63,8 +61,21 @@ async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, An
     return facts, lines
 
 
+async def advice_if_replaced(settings: Settings) -> list[str]:
+    """Return the lines that a replaced machine shows in place of the usual commands, and none for any other."""
+    if not await is_replaced(settings):
+        return []
+    if guard_files(settings).is_retired():
+        return ["This primary was replaced, and is retired."]
+    return [
+        "[yellow]This primary was replaced, so production gets nothing that is saved here.[/]",
+        f"  to keep its application from saving:  {escape(retire_command(settings))}",
+    ]
+
+
 async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:
-    commands = commands_after_stop(home.folder)
+    replaced = await advice_if_replaced(home.settings)
+    commands = replaced or commands_after_stop(home.folder)
     try:
         commits = await primary.commits()
     except ThreefoldError as error:
@@ -74,10 +85,12 @@ async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dic
         stopped = [store.name for store in home.local_stores if not accepts_connections(home.address(store))()]
         absent = stopped if STORES - len(stopped) < QUORUM else []
     if absent:
-        facts, lines = _waiting(home, absent)
+        facts, lines = ({"commits_wait": True}, []) if replaced else _waiting(home, absent)
         return facts, [*lines, *commands]
     if commits.awaited:
         return {"commits_wait": False}, ["Another Threefold process confirms the commits."]
+    if replaced and primary.dsn == configured_primary(home).dsn:
+        return {"commits_wait": False}, ["Commits do not wait for Threefold.", *replaced]
     return {"commits_wait": False}, await _unprotected(home, primary)
 
 
@@ -105,7 +118,7 @@ async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
     again = f"To protect them again:  {escape(protect_again(home.folder, is_managed=manager is not None))}"
     return [
         "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
-        _NOT_PRODUCTION.get(role, again),
+        _COPY if role is ProductionRole.COPY else again,
         *([REMOVE_HOOK] if manager and manager.tool is Tool.PATRONI else []),
         *(["The primary keeps its WAL, which can fill its disk. To stop that:"] if has_slot else []),
         *([f"  {drop}"] if has_slot else []),

@@ -34,6 +34,8 @@ from threefold.host.up.stack import Stack
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output import words
+from threefold.protect.guard.guard_wiring import guard_files
+from threefold.protect.production.standing import ProductionRole
 from threefold.protect.reports.stored_findings import finding_from
 from threefold.protect.reports.survival import DELETABLE
 from threefold.settings.home import Home, admin_option
@@ -76,7 +78,8 @@ def existing_report(
     if output.verbose:
         lines += _details(home, state.due)
     lines.append(_undo_line(home))
-    lines += _running(home, last, waits=state.commits_wait, as_services=bool(state.services))
+    if not _is_replaced(state.status, home):  # otherwise these steps would be harmful, and the state has its own
+        lines += _running(home, last, waits=state.commits_wait, as_services=bool(state.services))
     lines += _missing_lines(setup, installs=installs and not state.services)
     output.report(facts, *lines)
 
@@ -163,6 +166,12 @@ def _details(home: Home, due: Mapping[str, datetime]) -> Iterator[str]:
     if due:
         yield "Next runs:"
         yield from (f"  {name:<9} {shown(time)}{', if one is due' * (name == 'drill')}" for name, time in due.items())
+
+
+def _is_replaced(status: SystemStatus | ThreefoldError, home: Home) -> bool:
+    """Decide whether the primary is replaced, by the measured state, or else by what the folder remembers."""
+    standing = None if isinstance(status, ThreefoldError) else status.protection.standing.standing
+    return (standing.role if standing else guard_files(home.settings).role()) is ProductionRole.REPLACED
 
 
 def _running(home: Home, last: LastStep, *, waits: bool, as_services: bool) -> Iterator[str]:

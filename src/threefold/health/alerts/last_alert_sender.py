@@ -8,6 +8,7 @@ from typing import Final
 
 from threefold.health.alerts.notifier import Notifier
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
+from threefold.health.alerts.replacement_alert import ReplacementAlert
 from threefold.health.facts.store_access import StoreAccess
 from threefold.health.monitor import faults, guard_faults
 from threefold.health.rules.health_settings import setup_of
@@ -16,6 +17,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.login_refusal import is_refusal, refusal_of
 from threefold.protect.components import open_parts, primary_of
 from threefold.protect.leader.primary_watch import PrimaryLink
+from threefold.protect.leader.production_choice import successor_of
 from threefold.protect.primary.active_site import APPLICATION_NAME, PrimaryAddress
 from threefold.protect.primary.commit_rules import our_standbys
 from threefold.protect.primary.commit_wait import PrimaryState
@@ -23,6 +25,7 @@ from threefold.settings.sections.sections import Settings
 
 _TIMEOUT_S: Final = 13.0
 _STORES_S: Final = 4.0
+_REPLACED_S: Final = 2.0
 _SERVER_FIRST_S: Final = 2.0  # if the DRaaS server ends too, its message covers the agent
 _POLL_S: Final = 0.1
 _OWN_SENDER_POLLS: Final = 3  # until the WAL sender of this process has ended
@@ -59,6 +62,9 @@ class LastAlertSender:
                 await notifier.announce(guard_faults.locked_out(error.message, error.hint))
             raise
         if state is None:
+            return
+        if by := await successor_of(self._settings, _REPLACED_S):  # no DRaaS server here has found that out yet
+            await ReplacementAlert(notifier, self._settings, self._clock).tell(by)
             return
         if notifier.grouping and self._standby != APPLICATION_NAME:
             await self._clock.sleep(_SERVER_FIRST_S)

@@ -1,9 +1,10 @@
 """Lets the processes of one machine agree on their messages while the stores are silent.
 
     {system}.alerts   the newest entries of the fault log; a sender holds its lock
+    {system}.replaced the same for the message of a replaced machine (replacement_alert.py)
     {system}.seen     the faults that the DRaaS server sees now, from which the guard learns the cause
 
-Both are overwritten in place and keep their size, so they work on a full disk. A file that cannot be read or written
+They are overwritten in place and keep their size, so they work on a full disk. A file that cannot be read or written
 counts as absent, which repeats a message and never loses one.
 """
 
@@ -34,12 +35,12 @@ _UNREADABLE: Final = (OSError, ValueError, TypeError, KeyError)
 
 
 class LocalLog:
-    """The two files of one system, in the guard's folder."""
+    """The files of one system, in the guard's folder. Another ``suffix`` selects a separate log."""
 
-    def __init__(self, folder: GuardFolder, clock: Clock) -> None:
+    def __init__(self, folder: GuardFolder, clock: Clock, suffix: str = ".alerts") -> None:
         self._folder = folder
         self._clock = clock
-        self._log = folder.lock.with_suffix(".alerts")
+        self._log = folder.lock.with_suffix(suffix)
         self._seen = folder.lock.with_suffix(".seen")
         self._has_shown = True
 

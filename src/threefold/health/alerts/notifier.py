@@ -70,8 +70,9 @@ class Notifier:
         self.access: StoreAccess | None = None
         self.log = FaultLog()
         self.failures: dict[str, str] = {}  # by channel: why its pending messages were not delivered
+        self.is_muted = False  # set on a replaced machine, which leaves the fault log to production
+        self.sender = sender
         self._system = system
-        self._sender = sender
         self._clock = clock
         self._report = report
         self._logged_at: dict[str, float] = {}  # by id: when this process logged a single fault's entry
@@ -104,7 +105,7 @@ class Notifier:
 
     async def announce(self, finding: Finding) -> None:
         """Send a message at once, without the sender's lock: for news that only this process has. It can repeat one."""
-        if not self.channels or finding.is_fault == (finding.id in self.log.open_faults()):
+        if self.is_muted or not self.channels or finding.is_fault == (finding.id in self.log.open_faults()):
             return
         began = self._clock.now().timestamp() - (finding.since_s or 0.0)
         if self.grouping:
@@ -133,6 +134,8 @@ class Notifier:
             self._wake.clear()
 
     async def _round(self) -> None:
+        if self.is_muted:
+            return
         await self._read()
         if not self._has_work() or (self.access and not await self._lock.acquire(self.access)):
             return
@@ -153,6 +156,8 @@ class Notifier:
 
     def _add_news(self) -> bool:
         """Log the faults that have begun or ended, and the steps of the events. Returns whether there were any."""
+        if self.is_muted:  # since this round began
+            return False
         news = self._news()
         offset = self._clock.now().timestamp() - self._clock.monotonic()
         for each in news:
@@ -165,7 +170,7 @@ class Notifier:
         began_singly = not finding.is_fault and before is not None and not before.in_event
         grouped = self.grouping.receivers if self.grouping and not began_singly else frozenset()
         receivers = tuple(name for name in self.channels if name not in {receiver_of(finding), *grouped})
-        entry = self.log.next_entry(finding, self._clock.new_id(), at, self._sender, receivers)
+        entry = self.log.next_entry(finding, self._clock.new_id(), at, self.sender, receivers)
         self.log.merge([replace(entry, in_event=bool(grouped))])
         self._logged_at = {each.id: self._logged_at[each.id] for each in self.log.entries if each.id in self._logged_at}
         self._logged_at[entry.id] = self._clock.now().timestamp()
@@ -179,7 +184,7 @@ class Notifier:
             grouped = self.grouping.receivers if step.is_sent else frozenset()
             receivers = tuple(sorted(grouped - {receiver_of(replace(step.finding, id=step.telling.lead))}))
             now = self._clock.now().timestamp()
-            entry = self.log.next_entry(step.finding, self._clock.new_id(), now, self._sender, receivers)
+            entry = self.log.next_entry(step.finding, self._clock.new_id(), now, self.sender, receivers)
             if step.until is not None and step.since <= step.until <= now:  # otherwise the clocks differ
                 entry = replace(entry, happened=step.until)
             hint = spelled(step.finding.remedy, self.grouping.shell)
@@ -252,12 +257,14 @@ class Notifier:
         self.failures = {name: why for name, why in self.failures.items() if name in self._pending_channels()}
 
     async def _save(self) -> None:
+        if self.is_muted:
+            return
         self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
 
     async def _deliver(self, *, only_own: bool = False) -> None:
         """Deliver what is pending. ``only_own`` includes others' entries about the same faults, to keep the order."""
         async with self._delivering:
-            own = {each.fault for each in self.log.entries if each.sender == self._sender and each.pending}
+            own = {each.fault for each in self.log.entries if each.sender == self.sender and each.pending}
             entries = [each for each in self.log.entries if each.fault in own or not only_own]
             await asyncio.gather(
                 *(self._deliver_pending(name, channel, entries) for name, channel in self.channels.items())
@@ -268,12 +275,12 @@ class Notifier:
         deadline = self._clock.monotonic() + _MAX_SENDING_S
         blocked: set[str] = set()
         for entry in [each for each in entries if name in each.pending]:
-            if entry.fault in blocked or self._clock.monotonic() > deadline:
+            if self.is_muted or entry.fault in blocked or self._clock.monotonic() > deadline:
                 continue
             message = fault_message(self._system, entry, is_late=self._is_late(entry))
             if reason := await deliver(channel, message, self._clock.now()):
                 blocked.add(entry.fault)
-                self._failed(name, reason)
+                self.note_failure(name, reason)
             else:
                 self.log.delivered(entry, name)
                 self._save_local()
@@ -287,7 +294,8 @@ class Notifier:
         due_at = self._logged_at.get(entry.id, entry.at)
         return self._clock.now().timestamp() - due_at > _LATE_S
 
-    def _failed(self, name: str, reason: str) -> None:
+    def note_failure(self, name: str, reason: str) -> None:
+        """Record why a receiver has not accepted a message, and log each new reason."""
         if self.failures.get(name) != reason:
             hint = "run `threefold alerts test`"
             self._report("cannot deliver an alert; retrying", level="warning", to=name, reason=reason, hint=hint)

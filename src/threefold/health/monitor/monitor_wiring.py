@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext, suppress
+from functools import partial
 from typing import Final
 
 import psutil
@@ -12,6 +13,7 @@ import psutil
 from threefold.health.alerts.alerts_wiring import check_secrets, heartbeat_url
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
+from threefold.health.alerts.replacement_alert import ReplacementAlert
 from threefold.health.facts.fact_table import access_of
 from threefold.health.health_feature import HealthFeatures
 from threefold.health.monitor.check_runner import CheckRunner
@@ -31,6 +33,8 @@ from threefold.kernel.process.stop_mark import STOP_MARK
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, primary_of, site_dsn
 from threefold.protect.leader.background_tasks import background_tasks
+from threefold.protect.leader.production_choice import judge_despite
+from threefold.protect.production.primary_judgement import too_few_stores
 from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.store_memory import recall
 from threefold.settings.sections.sections import Settings
@@ -84,13 +88,17 @@ class Monitors:
         name = settings.system.name
         monitor = self._systems[name]
         if self._settings.get(name, settings).store != settings.store:
+            monitor.judge = None
             await self._replace_stores(name, None)
             monitor.forget_observations()
         self._settings[name] = settings
         _configure(monitor, settings)
+        if self._process == "protect":
+            monitor.replacement = ReplacementAlert(monitor.notifier, settings, SystemClock())
         monitor.feed.remembered_epoch = recall(settings).epoch
         async with AsyncExitStack() as stack:
             parts = await stack.enter_async_context(opening)
+            monitor.judge = partial(judge_despite, too_few_stores(), parts)
             monitor.checks = (
                 checks(monitor, parts) if checks else CheckRunner((), lambda: settings.system.accept, parts.clock)
             )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -18,6 +18,7 @@ from typing import Final
 from threefold.health.alerts.event_rules import View
 from threefold.health.alerts.heartbeat import Heartbeat
 from threefold.health.alerts.notifier import Notifier, receiver_of
+from threefold.health.alerts.replacement_alert import ReplacementAlert
 from threefold.health.facts.fact_cache import FactCache, RefreshPace
 from threefold.health.facts.fact_table import MONITORED, SLOT_BYTES, SNAPSHOTS, UPGRADE, upgrade_age_s, upgrade_sentence
 from threefold.health.facts.store_access import StoreAccess
@@ -40,8 +41,11 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.metrics import Sample
 from threefold.kernel.process.start_order import after_starts
 from threefold.kernel.report import Report
+from threefold.protect.guard.guard_wiring import guard_files
 from threefold.protect.leader.background_tasks import background_tasks
 from threefold.protect.primary.active_site import PrimaryAddress
+from threefold.protect.production.primary_judgement import Judgement
+from threefold.protect.production.succession import Succession
 from threefold.protect.reports.check_results import ERASED, reported
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import find_leader
@@ -76,6 +80,9 @@ class SystemMonitor:
         self.feed = LeaderFeed()
         self.limits = MonitorLimits()
         self.notifier = notifier
+        # Only a DRaaS server has this. A sentinel or an agent speaks about production, on whichever machine.
+        self.replacement: ReplacementAlert | None = None
+        self.judge: Callable[[], Awaitable[Judgement | None]] | None = None  # finds only a replaced primary
         self.watches: Sequence[LeaderWatch] = ()
         self.files = FilesFaults((), clock, _SHORT_INTERVAL_S, 0.0)
         self.setup = Setup()
@@ -98,6 +105,8 @@ class SystemMonitor:
         self._evaluated_at = clock.monotonic()
         self._erased: Finding | None = None
         self._contents_read_at = -inf
+        self._searched_epoch = 0  # that of the last beacon for which `judge` was asked
+        self._successor: Succession | None = None  # its answer
         self._was_not_production = False
         self._went_on = False  # the guard has confirmed commits during the open fault of the protection
         self._unprotected_s = self._unprotected_for_s = 0.0
@@ -157,8 +166,31 @@ class SystemMonitor:
             await self._look_for_erasure()
             condition = self._evaluate()
             self._state_log.observe(condition)
-            if self.notifier.channels:
+            if self.notifier.channels and not await self._speaks_as_replaced():
                 self._notify(condition)
+
+    async def _speaks_as_replaced(self) -> bool:
+        """Send the one message of a replaced machine. Returns whether that takes the place of all others."""
+        if self.replacement is None or self.settings is None:
+            return False
+        epoch = self.feed.status.epoch if self.feed.status else 0
+        if self._leads():
+            self._searched_epoch, self._successor = epoch, None
+            self.notifier.is_muted = False
+            await self.replacement.withdraw()
+            return False
+
+        # The folder also knows it while the primary is stopped.
+        by = guard_files(self.settings).successor() or self._successor
+        if by is None and self.judge and epoch != self._searched_epoch:
+            # This beacon may be the successor's. The DRaaS server first compares the log, which takes longer.
+            self._searched_epoch = epoch
+            judgement = await self.judge()
+            by = self._successor = judgement.standing.by if judgement else None
+        self.notifier.is_muted = by is not None
+        if by is not None:
+            await self.replacement.tell(by)
+        return by is not None
 
     def _notify(self, condition: SystemCondition) -> None:
         """Give the notifier the findings that have lasted, and the reasons of the state, which show their cause."""

@@ -97,6 +97,8 @@ def with_standing(status: ProtectionStatus, seen: StandingSeen) -> ProtectionSta
     alone = replace(
         status.assessment, protection=Protection.UNPROTECTED, protected=False, reasons=seen.reasons, way_out=""
     )
+    if seen.standing and seen.standing.role is ProductionRole.REPLACED:  # people save at its successor
+        alone = replace(alone, nobody_can_save=False, goes_on_after_s=None)
     return replace(status, standing=seen, assessment=alone, database=alone, files=())
 
 

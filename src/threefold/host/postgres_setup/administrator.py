@@ -46,16 +46,22 @@ from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.known_applications import Application, presets
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, Tool, recognise
+from threefold.protect.primary.commit_rules import wanted_standby_names
 from threefold.protect.primary.manager_advice import RELOAD, admit, change, drop_slot, released_names
+from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
 
 _SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp
 _THIS_HOST: Final = frozenset({"", "localhost", "127.0.0.1", "::1"})
 _OWN_LOGIN: Final = frozenset({"user", "password", "passfile", "sslcert", "sslkey", "sslpassword", "options"})
 # The commits of this session must return while Threefold is down.
-_SESSION: Final = "SET synchronous_commit = local; SET search_path = pg_catalog; SET statement_timeout = '60s'"
+_SESSION: Final = """
+SET synchronous_commit = local; SET search_path = pg_catalog; SET statement_timeout = '60s';
+SET default_transaction_read_only = off
+"""
 _RELOAD_POLLS: Final = 100
 _POLL_S: Final = 0.1
+_SIGNAL_S: Final = 0.5  # pg_reload_conf() only signals the postmaster, and logins may be under way
 _ROLE_USE: Final = """
 SELECT rolsuper AS is_superuser,
        EXISTS (SELECT FROM pg_shdepend WHERE refobjid = r.oid AND deptype = 'o') AS owns,
@@ -71,6 +77,18 @@ _STREAMS: Final = "SELECT FROM pg_stat_replication WHERE usename = %s"
 _OWN_RULES: Final = """
 SELECT file, line_number FROM pg_hba_file_rules r, current_setting('hba_file') AS file
 WHERE user_name = ARRAY[%s] AND coalesce(to_jsonb(r)->>'file_name', file) = file
+"""
+_RETIRED: Final = "# threefold down --retire"  # ends each line that a retirement has added to pg_hba.conf
+_READ_ONLY: Final = "default_transaction_read_only"
+_RULES: Final = "SELECT current_setting('hba_file') AS file, pg_read_file(current_setting('hba_file')) AS text"
+# pg_hba.conf cannot name a role with a control character, and reads a leading slash as a regular expression.
+_OTHER_LOGINS: Final = """
+SELECT rolname FROM pg_roles
+WHERE rolcanlogin AND rolname NOT IN (session_user, %s) AND rolname !~ '^/|[[:cntrl:]]' ORDER BY 1
+"""
+_END_SESSIONS: Final = """
+SELECT pid, pg_terminate_backend(pid) FROM pg_stat_activity
+WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
 """
 
 _Connection = psycopg.Connection[dict[str, Any]]
@@ -248,6 +266,50 @@ class Administrator:
             await self._set(connection, {"synchronous_standby_names": after})
             return before, after
 
+    async def retire(self, primary: ExistingPrimary, started: str) -> list[str]:
+        """Keep every application from saving, and end its sessions. Returns the roles that can no longer log in.
+
+        pg_hba.conf rejects all roles but this one and Threefold's. An application may use one of those, so transactions
+        also begin read-only, and a commit that overrides this waits for Threefold. The wait never ends, because that
+        would return the waiting commits as saved. PostgreSQL sends no result to a session that is terminated instead.
+
+        ``started`` is the start of the replaced server. Raises Refused, and changes nothing, for any other server.
+        """
+        async with self._session(primary) as connection:
+            if (await _rows(connection, f"SELECT {STARTED_SQL} AS started"))[0]["started"] != started:
+                hint = "--admin must name a superuser of the server that [system] dsn names"
+                raise Refused("--admin leads to another server than the replaced one; nothing was changed", hint=hint)
+            if manager := await _manager(connection):
+                hint = f"stop the application, and stop this cluster with {manager.tool}"
+                raise Refused(f"{manager.tool} owns the settings of this server; nothing was changed", hint=hint)
+
+            roles = [row["rolname"] for row in await _rows(connection, _OTHER_LOGINS, primary.role)]
+            present = (await _rows(connection, _RULES))[0]["text"].splitlines()
+            await self.admit(primary, [line for line in _rejections(roles) if line not in present])
+            changes = {_READ_ONLY: "on"}
+            if released_names(names := (await _commits(connection)).names) is None:  # after an earlier --release
+                changes["synchronous_standby_names"] = wanted_standby_names(current=names)
+            await self._set(connection, changes)
+
+            await self._clock.sleep(_SIGNAL_S)
+            self._note("ending the sessions of all clients")
+            await _rows(connection, _END_SESSIONS)
+            return roles
+
+    async def unretire(self, primary: ExistingPrimary) -> bool:
+        """Admit the applications again, and return whether the server was retired. Their commits still wait."""
+        async with self._session(primary) as connection:
+            (rules,) = await _rows(connection, _RULES)
+            if _RETIRED not in rules["text"].splitlines():
+                return False
+            await self._apply(connection, [f"ALTER SYSTEM RESET {_READ_ONLY};"])
+            self._note(f"{rules['file']}: deleting the lines that end in `{_RETIRED}`")
+            command = _rewrite_command(rules["file"], f"sed '/{_RETIRED}$/d'")
+            await _rows(connection, sql.SQL("COPY (SELECT WHERE false) TO PROGRAM {}").format(command))
+            await self._apply(connection, [RELOAD])
+            await self._clock.sleep(_SIGNAL_S)
+            return True
+
     async def limit_slots(self, primary: ExistingPrimary) -> None:
         """Set max_slot_wal_keep_size from the free space of the WAL's disk, if it is unlimited. Raises Refused."""
         async with self._session(primary) as connection:
@@ -415,6 +477,15 @@ class Administrator:
             finally:
                 os.seteuid(own)
         return None
+
+
+def _rejections(roles: Iterable[str]) -> Iterator[str]:
+    """Yield the lines of pg_hba.conf for a retired server. The first one marks it also if it has no such role."""
+    yield _RETIRED
+    for role in roles:
+        name = role.replace('"', '""')
+        yield f'local all "{name}" reject {_RETIRED}'
+        yield f'host all "{name}" all reject {_RETIRED}'
 
 
 def _port_of(host: str, parameters: dict[str, str]) -> str:

@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
+from threefold.health.alerts.replacement_alert import ReplacementAlert
 from threefold.health.checks.forecast import room_text
 from threefold.health.checks.forecast_facts import read_primary_outlook
 from threefold.health.facts.store_access import StoreAccess
@@ -37,7 +38,9 @@ from threefold.protect.guard.watch import Order
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.production.life import seems_elsewhere
 from threefold.protect.production.primary_judgement import read_postmaster
+from threefold.protect.production.standing import DescribedServer
 from threefold.protect.production.stored_chain import StoredChain, records_on
+from threefold.protect.production.succession import Succession
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.protect.reports.leader_beacon import SILENCE_S, find_leader, read_leader
 from threefold.protect.reports.start_failure import StartFailure
@@ -82,10 +85,13 @@ class GuardRecorder:
         self._alerting = asyncio.Lock()
         self._notifier = new_notifier(settings.system.name, "guard", clock)
         apply_settings(self._notifier, settings, clock)
+        self._replacement = ReplacementAlert(self._notifier, settings, clock)
+        self._server: DescribedServer | None = None  # the primary, as the guard has last seen it
 
     def set_order(self, order: Order) -> None:
         self._order, self._changed_at = order, self._clock.monotonic()
         self._has_confirmed = self._has_confirmed or order.confirms
+        self._server = order.server or self._server
         self._ordered.set()
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -207,8 +213,15 @@ class GuardRecorder:
 
     def _learn(self, news: Knowledge) -> None:
         self._knowledge = self._knowledge.updated(news)
+        self._notifier.is_muted = self._successor() is not None
         with suppress(OSError):  # the guard logs it
             guard_files(self._settings).learn(self._knowledge)
+
+    def _successor(self) -> Succession | None:
+        """Return the succession that has replaced the primary. If that has not answered yet, the folder decides."""
+        if self._server is None:
+            return guard_files(self._settings).successor()
+        return self._knowledge.standing(self._server).by
 
     def _failed(self, error: ThreefoldError) -> None:
         """Tell the guard that an attempt has failed. It then stops waiting for news, so a slow store is awaited."""
@@ -232,10 +245,14 @@ class GuardRecorder:
             self._ordered.clear()
 
     async def _announce(self, ended: set[str]) -> None:
-        if self._order.is_copy:  # its DRaaS server sends the one alert about a copy
-            return
         async with self._alerting:
             order, notifier = self._order, self._notifier
+            if by := self._successor():
+                await self._replacement.tell(by)
+                return
+            notifier.is_muted = False
+            if order.is_copy:  # its DRaaS server sends the one alert about a copy
+                return
             if order.confirms and not (order.refusal or order.refused_login):
                 # This comes first: an alert about the period would repeat an open fault that nobody can save.
                 await notifier.announce(guard_faults.LIMITED_AGAIN)

@@ -52,7 +52,7 @@ def publish_standing(judgement: Judgement, settings: Settings, feed: LeaderFeed,
     )
     role = standing.role if standing.needs_person else None
     with suppress(OSError):  # the primary has the mark that counts
-        guard_files(settings).keep_role(role, active.site, active.switch, SystemClock().new_id())
+        guard_files(settings).keep_role(role, active.site, active.switch, SystemClock().new_id(), standing.by)
 
 
 def report_replaced(judgement: Judgement, settings: Settings, feed: LeaderFeed) -> None:

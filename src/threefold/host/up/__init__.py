@@ -9,5 +9,5 @@ kernel/process/restart_policy.py. first_snapshot.py decides whether `up` waits f
 the regular jobs.
 
 If `up` itself is killed, up_watcher.py stops its servers. `threefold down` uses shutdown.py, and leaving.py for
---release.
+--release and --retire.
 """

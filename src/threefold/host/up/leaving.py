@@ -1,4 +1,4 @@
-"""The steps with which `threefold down --release` ends the wait of commits, and removes the services."""
+"""The steps with which `threefold down` leaves Threefold, or retires a replaced machine."""
 
 from __future__ import annotations
 
@@ -14,11 +14,21 @@ from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units, un
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systems_folder
+from threefold.protect.components import open_unchecked, primary_of
+from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
+from threefold.protect.leader.production_choice import judge_server
+from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.primary.manager_advice import released_names
-from threefold.protect.production.primary_judgement import read_postmaster
+from threefold.protect.production.primary_judgement import Judgement, read_postmaster
+from threefold.protect.production.standing import ProductionRole, is_chosen
+from threefold.protect.reports.leader_beacon import read_leader
 from threefold.settings.home import Home
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
+_NOT_REPLACED: Final = {
+    ProductionRole.PRODUCTION: "production",
+    ProductionRole.COPY: "a copy, which no server has replaced",
+}
 
 
 async def primary_to_release(home: Home) -> ExistingPrimary:
@@ -81,8 +91,48 @@ async def _still_waits(primary: ExistingPrimary) -> bool:
     return False
 
 
-def remove_services(home: Home, reports: RestartCallbacks) -> list[str]:
-    """Remove the system's units, and return their names. Raises ThreefoldError."""
+async def primary_to_retire(home: Home) -> tuple[ExistingPrimary, Judgement | None]:
+    """Return the folder's primary if it is replaced. Raises Refused for any other, and if that is unknown.
+
+    After a fail-over, the folder's servers may protect the active site, so that site's primary is judged. A database
+    in the folder is stopped once `up` has refused it. The folder's memory then decides, and the judgement is None.
+    """
+    settings = home.settings
+    _, active = await active_primary(home, _ACTIVE_SITE_TIMEOUT_S)
+    address = primary_of(settings, knowledge_in_folder(settings).dsn)
+    primary = active or ExistingPrimary(address.dsn)
+    judgement = await judge_server(settings, PrimaryAddress(primary.dsn, address.slot))
+    if judgement is None and home.owns_primary and guard_files(settings).successor():
+        return primary, None
+    if judgement is None:
+        raise Refused(
+            "cannot tell whether this database was replaced; nothing was changed",
+            hint="its PostgreSQL and the stores must answer: see `threefold status`",
+        )
+    role = judgement.standing.role
+    if role is not ProductionRole.REPLACED or is_chosen(judgement.server, judgement.chain):
+        raise Refused(
+            f"this database is {_NOT_REPLACED.get(role, 'about to become production')}; nothing was changed",
+            hint="run this on the machine that was replaced: there, `threefold status` names its successor",
+        )
+    return primary, judgement
+
+
+async def stores_in_use(home: Home) -> list[str]:
+    """Name the stores that run in this folder, and to which the successor has written its beacon."""
+    by = guard_files(home.settings).successor()
+    used = []
+    async with open_unchecked(home.settings) as parts:
+        for name in (each.name for each in home.local_stores if each.name in parts.all_stores):
+            with suppress(ThreefoldError):
+                leader = await read_leader({name: parts.all_stores[name]}, parts.keyring)
+                if leader is not None and (by is None or leader.epoch >= by.epoch):
+                    used.append(name)
+    return used
+
+
+def remove_services(home: Home, reports: RestartCallbacks, done_before: str = "commits no longer wait") -> list[str]:
+    """Remove the system's units, and return their names. Raises ThreefoldError, which may name ``done_before``."""
     name, installed = home.settings.system.name, installed_units(SYSTEM_UNITS)
     if installed and (file := systems_folder() / f"{name}.toml").resolve() == home.config:
         for shared in (unit for unit in installed if unit.system is None):
@@ -93,7 +143,7 @@ def remove_services(home: Home, reports: RestartCallbacks) -> list[str]:
     try:
         command = as_root(["service", "uninstall", name])
     except BadInput as error:
-        raise BadInput(f"commits no longer wait, but {error.message}", hint=error.hint) from None
+        raise BadInput(f"{done_before}, but {error.message}", hint=error.hint) from None
     done = subprocess.run(command, capture_output=True, text=True, check=False)  # its warnings are about the wait
     if done.returncode:
         problem = " ".join(done.stderr.split()).removeprefix("error: ")

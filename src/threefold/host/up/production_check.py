@@ -13,24 +13,25 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.remedy import Remedy
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.protect.components import open_unchecked, primary_of, with_members
+from threefold.protect.components import primary_of
 from threefold.protect.leader.production_choice import (
     choose_as_production,
     decide_open_fork,
-    judge_despite,
+    judge_server,
     other_system_error,
+    refuse_take_over_if_retired,
+    remember_replacement,
     standing_reason,
     withdraw_choice,
 )
 from threefold.protect.primary.active_site import PrimaryAddress
-from threefold.protect.production.primary_judgement import Judgement, judge_primary
-from threefold.protect.production.standing import is_chosen
+from threefold.protect.production.primary_judgement import Judgement
+from threefold.protect.production.standing import ProductionRole, is_chosen
 from threefold.protect.reports.check_results import reported
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.home import Home
 
 _POLL_S: Final = 2.0
-_TIMEOUT_S: Final = 15.0
 _CONSEQUENCE: Final = (
     "If this database takes over, the other one stops confirming commits, and its newer changes are not brought here."
 )
@@ -135,19 +136,15 @@ class ProductionCheck:
 
     async def _judge(self) -> Judgement | None:
         """Return the primary's standing, or None if that is unknown. The DRaaS server judges it in any case."""
-        with suppress(ThreefoldError, TimeoutError):
-            async with open_unchecked(self._home.settings) as unchecked:
-                try:
-                    async with asyncio.timeout(_TIMEOUT_S), with_members(unchecked, verb="look") as parts:
-                        judgement = await judge_primary(self._primary, parts.stores, parts.keyring, parts.clock)
-                except ThreefoldError as error:
-                    return await judge_despite(error, unchecked, self._primary)
-                self._leader = judgement.leader
-                return judgement
-        return None
+        judgement = await judge_server(self._home.settings, self._primary)
+        if judgement is not None and judgement.obstacle is None:
+            self._leader = judgement.leader
+        return judgement
 
     async def _choose(self, judgement: Judgement) -> None:
         """Let the primary take over, unless it is production beyond doubt. Raises Refused without the stores."""
+        if judgement.standing.needs_person:
+            refuse_take_over_if_retired(self._home.settings)
         if obstacle := judgement.obstacle:
             hint = f"{obstacle.hint}\nthen restart Threefold here, and repeat this command"
             raise Refused(f"cannot take over: {obstacle.message}", hint=hint)
@@ -164,6 +161,9 @@ class ProductionCheck:
     async def _ask(self, judgement: Judgement) -> None:
         """Let the person decide about a copy or a replaced primary. Raises Refused unless it is to take over."""
         settings, is_other_system = self._home.settings, judgement.is_other_system
+        if judgement.standing.role is ProductionRole.REPLACED:
+            with suppress(OSError):  # `up` may end before a DRaaS server has done this
+                remember_replacement(judgement, settings)
         reason = standing_reason(judgement.standing, judgement.leader, settings, is_other_system=is_other_system)
         if self._stays:
             self._reports.warn(Remedy.of_steps(reason.text, reason.remedy))

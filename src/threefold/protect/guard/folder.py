@@ -3,6 +3,7 @@
     {system}.lock        locked by the running guard, with its process id; its time shows that the guard works
     {system}.standing    what the stores last said (knowledge.py); the DRaaS server writes it too
     {system}.role        "copy" or "replaced", if the DRaaS server last judged the primary so, with its site
+    {system}.retired     exists after `threefold down --retire`, for as long as the primary is replaced
     {system}.periods     the periods whose end the stores do not have yet
     {system}.going-on    work goes on until the protection is back; "asked" in it: by `threefold guard --now`
     {system}.log         the log of a guard that was started in the background
@@ -26,7 +27,7 @@ from typing import Any, Final, Literal
 from threefold.kernel.disk.spare_files import SpareFiles
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.production.standing import ProductionRole
-from threefold.protect.production.succession import succession_from
+from threefold.protect.production.succession import Succession, succession_from
 
 DETACHED: Final = "THREEFOLD_GUARD_DETACHED"  # in the environment of a guard that no supervisor has started
 # A running guard renews the decision to go on. One that is older than this was made about another outage.
@@ -66,6 +67,7 @@ class GuardFolder:
         self._knowledge, self._periods = folder / f"{system}.standing", folder / f"{system}.periods"
         self._going_on = folder / f"{system}.going-on"
         self.role_file = folder / f"{system}.role"
+        self._retired = folder / f"{system}.retired"
         self._version = folder / f"{system}.version"
 
     def create(self) -> None:
@@ -112,12 +114,33 @@ class GuardFolder:
         saved = self._saved_role()
         return str(saved.get("id", "")) if saved.get("role") == ProductionRole.COPY else ""
 
-    def keep_role(self, role: ProductionRole | None, site: str, switch: int, new_id: str) -> None:
+    def successor(self) -> Succession | None:
+        """Return the succession by which the primary was last judged to be replaced, or None if there is none."""
+        record = self._saved_role().get("by")
+        return succession_from(record) if record else None
+
+    def keep_role(
+        self, role: ProductionRole | None, site: str, switch: int, new_id: str, by: Succession | None = None
+    ) -> None:
         """Save the role of a primary that is a copy or replaced, with a random id. None deletes the saved role."""
+        if role is not ProductionRole.REPLACED:
+            self.set_retired(is_retired=False)
         if role is None:
             self._spares.remove(self.role_file)
-        elif role is not self.role():
-            self._write(self.role_file, {"role": role, "site": site, "switch": switch, "dsn": self._dsn, "id": new_id})
+        elif (role, by) != (self.role(), self.successor()):
+            record = {"role": role, "site": site, "switch": switch, "dsn": self._dsn, "id": new_id}
+            self._write(self.role_file, record | {"by": by and asdict(by)})
+
+    def is_retired(self) -> bool:
+        """Return whether `threefold down --retire` has retired the replaced primary."""
+        return self.role() is ProductionRole.REPLACED and _read(self._retired) is not None
+
+    def set_retired(self, *, is_retired: bool) -> None:
+        """Save that the primary is retired, or delete that note."""
+        if is_retired:
+            self._write(self._retired, "retired")
+        else:
+            self._spares.remove(self._retired)
 
     def _saved_role(self) -> dict[str, Any]:
         """Return the record of `keep_role`, which is empty for production."""

@@ -36,7 +36,7 @@ from threefold.protect.primary.active_site import (
     HELD_GUARD_SESSION,
     UNABLE_GUARD_SESSION,
 )
-from threefold.protect.production.standing import ProductionRole
+from threefold.protect.production.standing import DescribedServer, ProductionRole
 from threefold.storage.quorum.period_keys import period_key
 
 _CALM_POLL_S: Final = 1.0
@@ -110,6 +110,7 @@ class Order:
     is_deposed: bool = False  # the primary must confirm nothing, so the alert offers no way to end the wait
     is_unable: bool = False  # the guard gets no connection, so `threefold guard --now` would fail too
     refused_login: str = ""  # why the primary refuses the guard's session; whether commits wait is then unknown
+    server: DescribedServer | None = None  # as last read, so that the recorder recognises its successor at once
 
 
 class Recorder(Protocol):
@@ -160,6 +161,7 @@ class Guard:
         self._address = ""  # the DSN with which that session was opened
         self._connected_at = 0.0
         self._deposed = ""  # why the server of that session must not confirm commits
+        self._server: DescribedServer | None = None
         self._is_copy = folder.role() is ProductionRole.COPY
         self._links: list[Link] = []
         self._policy = Policy()
@@ -206,6 +208,7 @@ class Guard:
             is_deposed=bool(self._deposed),
             is_unable=self._is_unable,
             refused_login=refused_login,
+            server=self._server,
         )
         self._recorder.set_order(order if needed else None)
         self._folder.show_life(going_on=bool(self._going_on))
@@ -244,7 +247,7 @@ class Guard:
         primary = await self._session()
         reading, now = await primary.read(), self._clock.monotonic()
         self._answered_at, self._deposed = now, self._knowledge.deposed(reading.server)
-        self._is_copy = reading.server.met_production
+        self._server, self._is_copy = reading.server, reading.server.met_production
         self._log_once("deposed", "the guard is held back", self._deposed, "threefold status")
         self._follow_decision(reading)
         self._policy.observe(reading, now, self.limit_s)

@@ -8,11 +8,19 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.protect.components import Components, active_site_reader, open_parts, open_unchecked, primary_of
+from threefold.protect.components import (
+    Components,
+    active_site_reader,
+    open_parts,
+    open_unchecked,
+    primary_of,
+    with_members,
+)
 from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folder
 from threefold.protect.leader.continuity import other_system
 from threefold.protect.leader.idle_leader import awake_leader
@@ -28,7 +36,7 @@ from threefold.protect.production.primary_judgement import (
 from threefold.protect.production.server_marks import ServerMarks
 from threefold.protect.production.standing import ProductionRole, Standing, advice, explanation, is_chosen
 from threefold.protect.production.stored_fork import StoredFork
-from threefold.protect.production.succession import next_choice
+from threefold.protect.production.succession import Succession, next_choice
 from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.sections.sections import Settings
@@ -37,6 +45,7 @@ from threefold.storage.quorum.upgrade_notice import read_notice
 
 _TIMEOUT_S: Final = 15.0
 _SUCCESSOR_TIMEOUT_S: Final = 10.0
+_HINT_TIMEOUT_S: Final = 3.0
 
 
 def standing_reason(
@@ -47,7 +56,12 @@ def standing_reason(
     ``is_other_system`` is that of the primary's `Judgement`: a take-over is then not enough.
     """
     deployment = deployment_of(settings)
-    if deployment.up_has_started:
+    if standing.role is ProductionRole.REPLACED and guard_files(settings).is_retired():
+        text = f"{explanation(standing, leader)}; it is retired"
+        return Finding("not-production", Severity.CRITICAL, text, _unretire_hint(settings))
+    if standing.role is ProductionRole.REPLACED:
+        detach = retire_command(settings)
+    elif deployment.up_has_started:
         runs_only_with_up = deployment.ownership.owns_primary
         detach = "" if runs_only_with_up else Command("down", settings.folder, "--release", "--drop-slot")
     else:
@@ -57,6 +71,28 @@ def standing_reason(
     else:
         hint = advice(standing, take_over=_take_over_command(settings), detach=detach)
     return Finding("not-production", Severity.CRITICAL, explanation(standing, leader), hint)
+
+
+def replacement_reason(by: Succession, settings: Settings) -> Finding:
+    """Explain a replacement to the reader of an alert, who may be on either machine. So it offers no take-over."""
+    standing = Standing(ProductionRole.REPLACED, by)
+    hint = advice(standing, take_over="", detach=retire_command(settings))
+    return Finding("not-production", Severity.CRITICAL, explanation(standing), hint)
+
+
+def retire_command(settings: Settings) -> str:
+    """Return the command that retires a replaced machine and is refused on production, or "" without a folder."""
+    return Command("down", settings.folder, "--retire") if deployment_of(settings).has_own_folder else ""
+
+
+def refuse_take_over_if_retired(settings: Settings) -> None:
+    """Raise Refused for a retired primary: after its take-over, no application could save on either machine."""
+    if guard_files(settings).is_retired():
+        raise Refused("cannot take over: this database is retired", hint=_unretire_hint(settings))
+
+
+def _unretire_hint(settings: Settings) -> str:
+    return Remedy("to admit its application again: ", Command("down", settings.folder, "--unretire"))
 
 
 def open_fork_hint(settings: Settings) -> str:
@@ -154,6 +190,42 @@ async def judge_after_failure(obstacle: ThreefoldError, settings: Settings) -> J
         async with open_unchecked(settings) as parts:
             return await judge_despite(obstacle, parts)
     return None
+
+
+async def successor_of(settings: Settings, timeout_s: float) -> Succession | None:
+    """Ask single stores for the succession that has replaced this folder's primary. None means "unknown"."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            judgement = await judge_after_failure(too_few_stores(), settings)
+            return judgement.standing.by if judgement else None
+    return None
+
+
+async def is_replaced(settings: Settings) -> bool:
+    """Decide within seconds whether the hints of this folder must be those for a replaced machine."""
+    is_remembered = guard_files(settings).role() is ProductionRole.REPLACED
+    return is_remembered or await successor_of(settings, _HINT_TIMEOUT_S) is not None
+
+
+async def judge_server(settings: Settings, primary: PrimaryAddress) -> Judgement | None:
+    """Judge the server at this address, also with the settings of an old machine. None means "unknown"."""
+    with suppress(ThreefoldError):
+        async with open_unchecked(settings) as unchecked:
+            try:
+                async with asyncio.timeout(_TIMEOUT_S), with_members(unchecked, verb="look") as parts:
+                    return await judge_primary(primary, parts.stores, parts.keyring, parts.clock)
+            except ThreefoldError as error:
+                return await judge_despite(error, unchecked, primary)
+            except TimeoutError:
+                return await judge_despite(too_few_stores(), unchecked, primary)
+    return None
+
+
+def remember_replacement(judgement: Judgement, settings: Settings) -> None:
+    """Keep in the folder that its primary is replaced, for the guard and for later hints. Raises OSError."""
+    files = guard_files(settings)
+    files.learn(knowledge_in_folder(settings).with_heard(judgement.chain))
+    files.keep_role(ProductionRole.REPLACED, "", 0, SystemClock().new_id(), judgement.standing.by)
 
 
 @asynccontextmanager

@@ -264,13 +264,15 @@ def explanation(standing: Standing, leader: LeaderStatus | None = None) -> str:
 
 
 def advice(standing: Standing, *, take_over: str, detach: str) -> str:
-    """Name the ways on for a replaced server or a copy, one in each line. A command is "" if that is impossible."""
+    """Name the ways on for a replaced server or a copy, one in each line. A command is "" if that is impossible.
+
+    ``detach`` retires a replaced server, and releases a copy.
+    """
     if standing.role is ProductionRole.REPLACED:
-        lines = ["let the application use the new production, and copy what exists only here"]
-        lines.append(
-            Remedy("then, before you stop this PostgreSQL: ", detach) if detach else "then stop this PostgreSQL"
-        )
-        way_on = "or to go on with this database, without the successor's changes"
+        retire = Remedy("on the old machine, keep its application from saving: ", detach)
+        lines = [retire if detach else "on the old machine, stop and disable the application"]
+        lines.append("let people use the new production, and copy what exists only in the old database")
+        way_on = "only to give up the successor, with all that was saved there"
     else:
         lines = [Remedy("to keep it as a copy, without Threefold: ", detach)] if detach else []
         way_on = "to make it production, which stops the other server"

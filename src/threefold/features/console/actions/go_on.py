@@ -48,7 +48,9 @@ def preview_of(settings: Settings, status: ProtectionStatus | None) -> Preview:
 
 def _refusal(settings: Settings, status: ProtectionStatus | None) -> Refused | None:
     if obstacle := settings.needs_unlimited_wait:
-        return Refused(f"work cannot go on unprotected with {obstacle}", hint=setup_of(settings).way_out)
+        is_production = status is None or not status.standing.reasons
+        hint = setup_of(settings).way_out if is_production else _SEE_OVERVIEW
+        return Refused(f"work cannot go on unprotected with {obstacle}", hint=hint)
     if status is None:
         return None
     if status.sites.active is not None and status.sites.active.under_way:
