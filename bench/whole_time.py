@@ -9,7 +9,7 @@ Each recovers over the same line, with TLS. The line has no delay, and is fast o
 programs are already installed, and the peers already have their configuration. whole_time_peers.py has their steps.
 
 Threefold's time ends when a save with a new file has returned from two stores. It is compared with the estimate that
-`threefold status` gave before the disaster, without a drill. The timeline of its recovery goes to stderr.
+`threefold status` gave before the disaster, without a drill. The timeline of its steps goes to stderr.
 """
 
 from __future__ import annotations
@@ -105,13 +105,22 @@ class _Office:
         protected = ("--database", self._dsn, "--files", f"{SET}={self._files}")
         self._threefold("init", str(self._folder), *protected, *self._store_options(*STORES))
 
-    def protect(self) -> None:
-        """Start `threefold up`, and wait until it says that it runs."""
+    def protect(self) -> list[str]:
+        """Start `threefold up`, and wait until it says that it runs. Returns its lines, each with its second."""
         log = self._rig.base / "up.log"
         log.unlink(missing_ok=True)
         command = self._rig.threefold("up", str(self._folder), "--admin", SUPERUSER)
         self._rig.start("up", *command, environment=self._variables)
-        self._rig.until(lambda: "Threefold is running" in log.read_text(), "`threefold up`", _MAX_WAIT_S)
+        began = time.monotonic()
+        lines: list[str] = []
+
+        def runs() -> bool:
+            new = log.read_text().split("\n")[len(lines) : -1]
+            lines.extend(f"{time.monotonic() - began:5.1f} s  {each}" for each in new)
+            return any("Threefold is running" in each for each in new)
+
+        self._rig.until(runs, "`threefold up`", _MAX_WAIT_S)
+        return lines
 
     def save(self) -> None:
         """Save a file and commit, as the application does. Raises RuntimeError unless that waits for the stores."""
@@ -176,7 +185,7 @@ class _Office:
         run(command, environment=self._variables, on_line=on_line)
         restored_s = time.monotonic() - began
         print(f"{timeline.table()}\n", file=sys.stderr)
-        self.protect()
+        print(*self.protect(), sep="\n", file=sys.stderr)
         self.save()
         return WayBack(replayed[-1], restored_s, time.monotonic() - began)
 
