@@ -8,8 +8,9 @@ The peers have one store, which survives.
 Each recovers over the same line, with TLS. The line has no delay, and is fast only while the stores are filled. The
 programs are already installed, and the peers already have their configuration. whole_time_peers.py has their steps.
 
-Threefold's time ends when a save with a new file has returned from two stores. It is compared with the estimate that
-`threefold status` gave before the disaster, without a drill. The timeline of its steps goes to stderr.
+Threefold's time begins with `threefold recover FILE`, without systemd, and ends when a save with a new file has
+returned from two stores. It is compared with the estimate that `threefold status` gave before the disaster, without a
+drill. The timeline of its steps goes to stderr.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import groupby
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
 
@@ -38,7 +41,6 @@ from bench.child import run
 from bench.files_agent import SET, Agent
 from bench.machine import machine
 from bench.rig import STORES, Rig
-from bench.timeline import Timeline
 from bench.whole_time_peers import Peers, WayBack
 from threefold.host.init.create import BUCKET, free_ports
 from threefold.kernel.errors import NotFound
@@ -59,6 +61,8 @@ _COLUMNS: Final = (
     *("database, files", "recovered by", "database and files back, s", "people work, protected, s"),
     *("of that after the replay, s", "estimate, s", "measured to estimate"),
 )
+
+_Events = list[tuple[float, dict[str, Any]]]  # the JSON lines of a command, each with its second
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,6 +90,7 @@ class _Office:
     def __init__(self, rig: Rig, line: Line, files: Path) -> None:
         self._rig, self._line, self._files = rig, line, files
         self._folder, self._recovered = rig.base / "dr", rig.base / "recovered"
+        self._recovery_file = rig.base / "kept.recovery"
         self._config = ("--config", str(self._folder / "threefold.toml"))
         self._password = rig.home.secret("postgres.password")
         self._dsn = f"postgresql://{SUPERUSER}@127.0.0.1:{rig.home.primary_port}/{DATABASE}"
@@ -95,32 +100,22 @@ class _Office:
             "THREEFOLD_CONSOLE__LISTEN": f"127.0.0.1:{free_ports(1)[0]}",
             "TZ": f"Etc/GMT{time.gmtime().tm_hour - 14:+d}",  # an afternoon, when no job is due
         }
-        for name in STORES:
-            self._variables[f"{name}_KEY"] = rig.home.secret(f"{name}.key")
-            self._variables[f"{name}_SECRET"] = rig.home.secret(f"{name}.secret")
 
     def init(self) -> None:
         """Write Threefold's folder. This measures the line."""
+        assert self._rig.tls is not None
         self._rig.sql(f"DROP ROLE {REPLICATION_USER}")  # `up --admin` creates it, with this folder's password
+        query = f"at_site=false&ca_file={self._rig.tls.authority}&endpoint=https://{self._line.address}"
+        stores = [f"--store=s3://{BUCKET}/office?{query}:{self._port_of(name)}" for name in STORES]
+        keys = {f"{name}_KEY": self._rig.home.secret(f"{name}.key") for name in STORES}
+        keys |= {f"{name}_SECRET": self._rig.home.secret(f"{name}.secret") for name in STORES}
         protected = ("--database", self._dsn, "--files", f"{SET}={self._files}")
-        self._threefold("init", str(self._folder), *protected, *self._store_options(*STORES))
+        self._threefold("init", str(self._folder), *protected, *stores, **keys)
 
-    def protect(self) -> list[str]:
-        """Start `threefold up`, and wait until it says that it runs. Returns its lines, each with its second."""
-        log = self._rig.base / "up.log"
-        log.unlink(missing_ok=True)
-        command = self._rig.threefold("up", str(self._folder), "--admin", SUPERUSER)
-        self._rig.start("up", *command, environment=self._variables)
-        began = time.monotonic()
-        lines: list[str] = []
-
-        def runs() -> bool:
-            new = log.read_text().split("\n")[len(lines) : -1]
-            lines.extend(f"{time.monotonic() - began:5.1f} s  {each}" for each in new)
-            return any("Threefold is running" in each for each in new)
-
-        self._rig.until(runs, "`threefold up`", _MAX_WAIT_S)
-        return lines
+    def protect(self) -> None:
+        """Start `threefold up`, and keep the recovery file away from the machine."""
+        self._start_until_results(1, "up", str(self._folder), "--admin", SUPERUSER)
+        shutil.copy(next(self._folder.glob("*.recovery")), self._recovery_file)
 
     def save(self) -> None:
         """Save a file and commit, as the application does. Raises RuntimeError unless that waits for the stores."""
@@ -171,39 +166,51 @@ class _Office:
     def recover(self) -> WayBack:
         """Bring the database, the files and the protection back, from two stores."""
         self._line.set_silent(self._port_of(_LOST_STORE))
-        began, replayed, timeline = time.monotonic(), [], Timeline()
-
-        def on_line(line: str) -> None:
-            timeline.add_line(line)
-            if json.loads(line).get("step") == "replay":
-                replayed.append(time.monotonic() - began)
-
-        left = self._store_options(*(name for name in STORES if name != _LOST_STORE))
-        self._threefold("init", str(self._folder), "--from-stores", *left)
-        start = ("--start", "--port", str(self._rig.home.primary_port), "--production", "--no-service")
-        command = self._rig.threefold("recover", "--into", str(self._recovered), *start, "--json", *self._config)
-        run(command, environment=self._variables, on_line=on_line)
-        restored_s = time.monotonic() - began
-        print(f"{timeline.table()}\n", file=sys.stderr)
-        print(*self.protect(), sep="\n", file=sys.stderr)
+        places = ("--folder", str(self._folder), "--into", str(self._recovered))
+        # Without services, the command goes on as `threefold up`, which has a result of its own.
+        options = ("--yes", "--no-service", "--set", "archive_mode=off")  # the archive is pgBackRest's
+        began = time.monotonic()
+        events = self._start_until_results(2, "recover", str(self._recovery_file), *places, *options)
         self.save()
-        return WayBack(replayed[-1], restored_s, time.monotonic() - began)
+        protected_s = time.monotonic() - began
+        _show_timeline(events)
+        replayed_s = max(second for second, event in events if event.get("step") == "replay")
+        restored_s = min(second for second, event in events if event["type"] == "result")
+        return WayBack(replayed_s, restored_s, protected_s)
 
-    def _store_options(self, *names: str) -> list[str]:
-        assert self._rig.tls is not None
-        query = f"at_site=false&ca_file={self._rig.tls.authority}&endpoint=https://{self._line.address}"
-        return [f"--store=s3://{BUCKET}/office?{query}:{self._port_of(name)}" for name in names]
+    def _start_until_results(self, count: int, *arguments: str) -> _Events:
+        """Start a command that keeps running, and return its events once it has printed this many results."""
+        log = self._rig.base / "up.log"
+        log.write_text("")
+        began = time.monotonic()
+        events: _Events = []
+        self._rig.start("up", *self._rig.threefold(*arguments, "--json"), environment=self._variables)
+
+        def has_results() -> bool:
+            lines = [each for each in log.read_text().split("\n")[:-1] if each.startswith("{")]
+            events.extend((time.monotonic() - began, json.loads(each)) for each in lines[len(events) :])
+            return sum(event["type"] == "result" for _, event in events) >= count
+
+        self._rig.until(has_results, f"`threefold {arguments[0]}`", _MAX_WAIT_S)
+        return events
 
     def _port_of(self, store: str) -> int:
         return int(self._rig.address(store).rpartition(":")[2])
 
-    def _threefold(self, *arguments: str) -> str:
-        return run(self._rig.threefold(*arguments), environment=self._variables).out
+    def _threefold(self, *arguments: str, **variables: str) -> str:
+        return run(self._rig.threefold(*arguments), environment=self._variables | variables).out
 
     def _sql(self, statement: str) -> list[tuple[Any, ...]]:
         with psycopg.connect(self._dsn, password=self._password, autocommit=True) as session:
             result = session.execute(statement.encode())
             return result.fetchall() if result.description else []
+
+
+def _show_timeline(events: _Events) -> None:
+    """Print when each step began, and each note."""
+    texts = [(second, each.get("step") or each.get("text") or each["type"]) for second, each in events]
+    for text, group in groupby(texts, key=itemgetter(1)):
+        print(f"... {next(group)[0]:6.1f} s  {text.splitlines()[0]}", file=sys.stderr)
 
 
 @contextmanager
