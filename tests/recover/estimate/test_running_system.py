@@ -131,6 +131,7 @@ async def test_the_measured_line_reaches_status_and_a_machine_that_has_only_the_
         leader.kill()
         here.destroy_primary()
         (here.config.parent / store_memory("crm")).unlink()
+        here.stores["S3"].stop()
         async with here.parts() as parts:
             found = await estimate_from_stores(parts)
         assert found.outlook.seconds.total == pytest.approx(shown["seconds"]["total"], rel=0.05)

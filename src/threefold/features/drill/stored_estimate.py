@@ -21,6 +21,7 @@ from threefold.recover.estimate.current_estimate import RecoveryOutlook, Reporte
 from threefold.recover.estimate.estimate import about
 
 _TIMEOUT_S: Final = 15.0
+_LEFT_OUT: Final = "Add the time to install packages, to start the application, and for time-outs of a lost store."
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,9 +41,7 @@ class StoredEstimate:
         else:
             condition = "plus the download, whose speed is unknown"
         takes = f"It takes {about(self.outlook.seconds.total)} until people work, {condition}."
-        return " ".join(
-            [takes, "Add the time to install packages and to start the application.", *unsized_sets(self.outlook)]
-        )
+        return " ".join([takes, _LEFT_OUT, *unsized_sets(self.outlook)])
 
 
 async def estimate_from_stores(parts: Components) -> StoredEstimate | None:

@@ -42,6 +42,7 @@ def basis(outlook: RecoveryOutlook) -> list[str]:
         *rates_sentences(rates, outlook.sizes),
         f"The start of the protection: {duration(outlook.seconds.protection)}.",
         *([] if rates.has_drill or rates.download else ["Without the download: no drill has measured the line."]),
+        "Without the time-outs of a lost store.",
         LEFT_OUT,
     ]
 
