@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import pytest
 
 from tests.support.sites.drill_reports import drill_result
 from threefold.cli.drill.run import _show_briefly, _steps, _summary
-from threefold.cli.drill.short_output import height
+from threefold.cli.drill.short_output import height, hidden, progress_line
 from threefold.cli.shared.output import Output
 from threefold.features.drill.drill_result import Deviation, DrillCheck, DrillFailure, DrillStep
 from threefold.features.drill.reports.archive import KeptReport
@@ -28,6 +29,18 @@ def test_deviations_are_named_and_a_role_is_not_the_application(capsys: pytest.C
     printed = capsys.readouterr().out
     assert "only as a role" in printed
     assert "- no check is set up" in printed
+
+
+def test_a_message_does_not_continue_the_line_of_the_progress(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    monkeypatch.setenv("TERM", "xterm")
+    with progress_line(Output()) as progress:
+        progress.step("estimate", "estimating")
+        with hidden(progress):
+            Output().note("The drill needs")
+    assert "\x1b[2KThe drill needs\n" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("fails", [False, True])

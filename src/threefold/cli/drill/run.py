@@ -14,7 +14,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.drill.options import DrillRunOptions
-from threefold.cli.drill.short_output import MAX_LINES, failure_texts, height, passed_lines, progress_line, took
+from threefold.cli.drill.short_output import MAX_LINES, failure_texts, height, hidden, passed_lines, progress_line, took
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress_bar import BarProgress
@@ -104,7 +104,8 @@ async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
 
     def announce(estimate: Estimate) -> None:
         said.append(needs(estimate))
-        (progress.note if output.shows_details else output.note)(said[-1])
+        with hidden(progress):
+            (progress.note if output.shows_details else output.note)(said[-1])
 
     with ExitStack() as signals:
         with output.progress() if output.shows_details else progress_line(output) as progress:
@@ -117,7 +118,8 @@ async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
                 said.append(
                     f"the drill of {killed.began_at} was killed; its copy is removed, its report is in {report.folder}"
                 )
-                output.warn(said[-1])
+                with hidden(progress):
+                    output.warn(said[-1])
             result = await drill.run()
         kept = await archive.keep(result)
     if result.outcome == "passed" and result.recovery_seconds:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from datetime import datetime
 from typing import Final
 
@@ -41,6 +41,17 @@ class _ProgressLine(NoProgress):
 
     def advance(self, amount: int) -> None:
         self._bars.advance(self._task, amount)
+
+    @contextmanager
+    def hidden(self) -> Iterator[None]:
+        self._bars.stop()
+        yield
+        self._bars.start()
+
+
+def hidden(progress: Progress) -> AbstractContextManager[None]:
+    """Take the line of `progress_line` off the terminal for a block that prints a message."""
+    return progress.hidden() if isinstance(progress, _ProgressLine) else nullcontext()
 
 
 @contextmanager
