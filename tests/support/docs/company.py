@@ -15,6 +15,7 @@ from tests.support.containers.stores import keeping_bucket
 from tests.support.docs.guide import check_output, missing, with_words
 from tests.support.docs.pages import Block, Command, blocks, commands
 from tests.support.package import packages
+from tests.support.plain_output import unwrapped
 from tests.support.waiting import Polls
 
 PUBLIC_KEY = "ssh-ed25519 AAAA... threefold"  # as the pages show it
@@ -89,6 +90,13 @@ def _lines(block: Block) -> tuple[str, ...]:
     return tuple(line.strip() for line in block.text.splitlines())
 
 
+def fetched_file(machine: BareMachine, report: str) -> str:
+    """Type the command for the server that a report has printed, and return the recovery file that scp would copy."""
+    (command,) = re.findall(r"sudo install .*? ~\w+", unwrapped(report))
+    machine.user(command)
+    return machine.user("cat crm.recovery")
+
+
 class Company:
     """The machines of the tutorial.
 
@@ -96,6 +104,7 @@ class Company:
     """
 
     def __init__(self, net: Network) -> None:
+        self.file = ""  # the recovery file, as the administrator has put it away
         self._net = net
         self._receiver = f"{net.name}_receiver"
         self.bucket, endpoint = keeping_bucket(net)

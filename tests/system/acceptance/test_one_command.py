@@ -7,6 +7,7 @@ the packages.
 from __future__ import annotations
 
 import asyncio
+import re
 import shutil
 import signal
 import sys
@@ -158,7 +159,7 @@ async def test_the_file_brings_a_site_back_twice_despite_interruptions(place: Pa
         await recover.wait_for_output(RUNNING)
         await site.check("a", "b", "c")
         status = await here.run("status", "--config", "dr/threefold.toml")
-        assert "the recovery file is outdated: the list of stores changed" in status["output"]
+        assert re.search("the recovery file[^.]* the list of stores changed", status["output"])
         recover.signal(signal.SIGTERM)
         await recover.ended()
 

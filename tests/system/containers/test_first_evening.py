@@ -12,7 +12,7 @@ from tests.support.containers.bare_machine import APPLICATION_UID
 from tests.support.containers.ledger import Ledger
 from tests.support.containers.network import network
 from tests.support.containers.podman import podman, require
-from tests.support.docs.company import Company, Page
+from tests.support.docs.company import Company, Page, fetched_file
 
 pytestmark = [pytest.mark.slow, pytest.mark.podman]
 
@@ -49,6 +49,7 @@ def _be_alerted(company: Company, crm: Ledger) -> None:
     page = Page("docs/tutorial/alerts.md", company.words)
     page.type(company.server)
     page.wait_for_text(company.received)
+    company.file = fetched_file(company.server, page.type(company.server))
     page.type(company.server)
     company.server.wait_until_protected()
     with company.switched_off(company.rented["two"]):
@@ -66,13 +67,12 @@ def _rehearse(company: Company) -> None:
 
 def _recover(company: Company, crm: Ledger) -> None:
     """The server is lost during uploads, together with the rented server two."""
-    file = company.server.user("cat crm.recovery")
     with crm.uploading(then=lambda: podman("kill", company.server.name)):
         crm.order()
     podman("kill", company.rented["two"].name)
 
     new = company.machine("new")
-    new.user(f"echo {shlex.quote(file)} > crm.recovery")
+    new.user(f"echo {shlex.quote(company.file)} > crm.recovery")
     new.root(f"useradd --uid {APPLICATION_UID} crm")  # the application's installation creates its user
     page = Page("docs/tutorial/recover.md", company.words)
     page.type_rest(new)

@@ -15,7 +15,7 @@ from tests.support.containers.images import new_machine_image, redmine_machine_i
 from tests.support.containers.ledger import PASSWORD
 from tests.support.containers.network import network
 from tests.support.containers.podman import podman, require
-from tests.support.docs.company import Company, Page
+from tests.support.docs.company import Company, Page, fetched_file
 from tests.support.docs.guide import with_words
 from tests.support.plain_output import unwrapped
 from tests.support.waiting import Polls
@@ -53,7 +53,7 @@ async def test_one_command_brings_odoo_back_twice_and_one_replaces_the_lost_stor
     (passphrase,) = re.findall(r"Recovery passphrase: +(\S+)", report)
     machine.enter("sudo threefold up dr --admin postgres --service")
     key = machine.user("cat store-key")
-    file = _fetched(machine, report)
+    company.file = fetched_file(machine, report)
 
     for name, lost, store, successor in [("second", "two", "S2", "three"), ("third", "one", "S1", "four")]:
         leads |= await odoo.add_leads(f"Before the loss of {lost}")
@@ -62,7 +62,7 @@ async def test_one_command_brings_odoo_back_twice_and_one_replaces_the_lost_stor
 
         machine = company.machine(name)
         machine.answers = {"Recovery passphrase": passphrase, r"Go on\?": "y"}
-        odoo = _recover(company, machine, file, is_first=name == "second")
+        odoo = _recover(company, machine, is_first=name == "second")
         leads |= await odoo.add_leads(f"On the {name} server")
         assert await odoo.leads() == leads
 
@@ -71,7 +71,7 @@ async def test_one_command_brings_odoo_back_twice_and_one_replaces_the_lost_stor
         company.prepare(company.rented_server(successor), machine)
         machine.wait_for(f"getent hosts {successor}.example.com")
         report = machine.enter(f"sudo threefold store replace {store} sftp://dr@{successor}.example.com/home/dr/crm")
-        file = _fetched(machine, report)
+        company.file = fetched_file(machine, report)
         machine.wait_until_protected()
         assert "recovery file" not in machine.enter("sudo threefold status")
 
@@ -82,16 +82,9 @@ async def test_one_command_brings_odoo_back_twice_and_one_replaces_the_lost_stor
     assert "recovered already" in machine.enter("sudo threefold recover")
 
 
-def _fetched(machine: BareMachine, report: str) -> str:
-    """Type the report's command for the server, and return the file that its scp would copy."""
-    (command,) = re.findall(r"sudo install .*? ~\w+", unwrapped(report))
-    machine.user(command)
-    return machine.user("cat crm.recovery")
-
-
-def _recover(company: OdooFirm, machine: BareMachine, file: str, *, is_first: bool) -> OdooService:
+def _recover(company: OdooFirm, machine: BareMachine, *, is_first: bool) -> OdooService:
     """Follow the tutorial's last page. The second time, apt has also left an empty cluster on the database's port."""
-    machine.user(f"echo {shlex.quote(file)} > crm.recovery")
+    machine.user(f"echo {shlex.quote(company.file)} > crm.recovery")
     page = Page("docs/tutorial/recover.md", company.words)
     page.type(machine)
     odoo = OdooService(machine)

@@ -63,6 +63,7 @@ from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import OFF
 
 _Opened = tuple[Mapping[str, Any], str]  # the JSON result of `threefold up`, and the user's next step
+_OLD_SERVER: Final = "Keep the old server off. If it has survived, retire it: docs/howto/old-machine-is-back.md"
 _WAIT_FOR_UP: Final = "Start the application when `threefold up`, which now follows, says that it is protected."
 
 
@@ -308,7 +309,7 @@ class _WholeRun:
     def _end(self, result: Report, protection: Mapping[str, Any], first_step: str) -> None:
         """Print what is recovered and what is lost, and the user's next steps."""
         facts, lines = result
-        steps = [first_step, "Point the application's host name at this machine.", "Keep the old server off."]
+        steps = [first_step, "Point the application's host name at this machine.", _OLD_SERVER]
         all_steps = [*facts.get("next_steps", ()), *without_markup(steps)]
         facts = {**facts, "folder": self._folder, "protection": protection or None, "next_steps": all_steps}
         self._output.report(facts, *lines, "", "[bold]Next:[/]", *(f"- {each}" for each in steps))

@@ -66,7 +66,7 @@ def is_active(folder: Path, site: str, status: Mapping[str, Any]) -> bool:
     if (found := check_primary_folder(folder)) is not FolderContents.DATABASE:
         raise Refused(
             f"the active site is {site}, and {folder} holds {found.value}",
-            hint="start with --stores-only, and recover into that folder (docs/tutorial/recover.md)",
+            hint="start with --stores-only, and recover into that folder (docs/howto/recover-step-by-step.md)",
         )
     return True
 

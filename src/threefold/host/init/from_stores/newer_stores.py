@@ -20,6 +20,7 @@ from threefold.kernel.errors import BadInput
 from threefold.recover.before.find_systems import has_system
 from threefold.settings.no_credentials import UNKNOWN_BUCKET, store_argument
 from threefold.settings.sections.store_section import Store
+from threefold.storage.stores.sftp.host_keys import fingerprints_of
 from threefold.storage.stores.store import Unknown
 
 _ADDRESS_KEYS: Final = ("name", "url", "endpoint", "region", "allow_http", "host_key")
@@ -68,7 +69,8 @@ def newer_stores(members: Sequence[Member], reading: StoredSystem) -> list[Newer
 
 def _differs(given: GivenStore, stored: Store) -> bool:
     """Decide whether the stored settings have another address or host key for a given store."""
-    return not is_at(given, stored.model_dump()) or given.store.host_key != stored.host_key
+    has_same_key = fingerprints_of(given.store.host_key) == fingerprints_of(stored.host_key)
+    return not (has_same_key and is_at(given, stored.model_dump()))
 
 
 async def with_known_key(newer: NewerStore, known: Sequence[GivenStore], system: str) -> GivenStore | None:
