@@ -1,6 +1,10 @@
 """Compares what was noticed with what is stored, and divides the changes between the commit path and the backlog.
 
 The backlog has the changes that commits do not wait for. It is a temporary file: a first copy can have millions.
+
+After a recovery, every file has another inode, so the first scan finds them all changed. Those that seem to be as they
+were restored go to a queue of their own. They are read in the background too, but do not count as pending, because the
+stores have their content. Commits wait for the newest of them, which include any that was changed after the restore.
 """
 
 from __future__ import annotations
@@ -131,12 +135,14 @@ class Intake:
     source: FileSource
     stored: StoredFiles
     backlog: ChangeBacklog
+    restored: ChangeBacklog
     doubt_ns: int
     absence: Absence | None
     unreadable: list[tuple[PathChange, OSError]] = field(default_factory=list)
     is_empty_bucket: bool | None = None
     cancelled: bool = False
     is_awaited: bool = False  # commits wait for this comparison, so a large scan may use all cores
+    has_found_restored: bool = False
 
     def waited_for(self, noticed: Noticed) -> list[PathChange]:
         """Return the changes that commits wait for, deletions last, and add the others to the backlog.
@@ -156,8 +162,12 @@ class Intake:
                 if len(found) > WAIT_FILES or size > WAIT_BYTES:
                     # One large upload would stop all commits. `changes` still has those that the loop has not seen.
                     self.backlog.add(chain(found.values(), changes))
-                    return self.backlog.take_newest(*_NEWEST)
-        return sorted(found.values(), key=lambda change: change.size < 0)
+                    return [*self._newest_restored(), *self.backlog.take_newest(*_NEWEST)]
+        return sorted([*self._newest_restored(), *found.values()], key=lambda change: change.size < 0)
+
+    def _newest_restored(self) -> list[PathChange]:
+        """Take the restored files that commits wait for, if this comparison has found any."""
+        return self.restored.take_newest(*_NEWEST) if self.has_found_restored else []
 
     def changes(self, noticed: Noticed) -> Iterator[PathChange]:
         """Yield a change for each noticed path, for its changed hard links, and for what differs in each noticed tree.
@@ -177,9 +187,26 @@ class Intake:
                 yield from self._checked(other, stamp, changed)
         has_attributes = self.source.has_attributes if isinstance(self.source, FolderSource) else lambda _: False
         for tree, stamp in noticed.outermost_trees().items():
-            for path, found in self.stored.differences(tree, self._scan(tree), self.doubt_ns, has_attributes):
-                if not (found is None and self.is_empty_bucket):
-                    yield from self._checked(path, stamp, found)
+            differences = self.stored.differences(tree, self._scan(tree), self.doubt_ns, has_attributes)
+            yield from self._scanned_changes(differences, stamp)
+
+    def _scanned_changes(
+        self, differences: Iterable[tuple[bytes, Stat | OSError | None]], stamp: Stamp
+    ) -> Iterator[PathChange]:
+        """Yield a change for each difference of a scan, and add the restored files to their own queue instead."""
+        restored: list[PathChange] = []
+        for path, found in differences:
+            if found is None and self.is_empty_bucket:
+                continue
+            if isinstance(found, Stat) and found.kind is Kind.FILE and self.stored.seems_restored(path, found):
+                restored += self._checked(path, stamp, found)
+                self.has_found_restored = True
+            else:
+                yield from self._checked(path, stamp, found)
+            if len(restored) >= _ADDED_AT_ONCE:
+                self.restored.add(restored)
+                restored.clear()
+        self.restored.add(restored)
 
     def _stat(self, path: bytes) -> Stat | OSError | None:
         """Return the status of one path in the source, the error that hides it, or None if it does not exist."""

@@ -52,6 +52,7 @@ from threefold.storage.vault.uploads import Uploads
 _TICK_S: Final = 0.1
 _BACKLOG_BYTES: Final = 512 * 2**20  # of the backlog, at most, in one entry
 _BACKLOG_S: Final = 60.0  # of uploading for one entry on a narrow line: a restart repeats what no entry has
+_RESTORED_BYTES: Final = 64 * 2**20  # read for one entry; the backlog waits meanwhile
 _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
@@ -99,6 +100,7 @@ class Keeper:
         self._on_confirmed = on_confirmed
         self._observer = Observer(protected, primary, condition)
         self._backlog = ChangeBacklog()
+        self._restored = ChangeBacklog()  # files whose content the stores have (change_intake.py)
         self._reporter = Reporter(protected, primary, condition, self._observer, self._backlog)
         self._recorder: JournalRecorder | None = None
         self._absence: Absence | None = None
@@ -123,7 +125,8 @@ class Keeper:
 
         Unreadable paths, deferred files that are not yet due, and changes that a pause holds back do not count.
         """
-        busy = self._round or self._observer.noticed or self._backlog.files or self._waits or self._is_storing_deferred
+        queued = self._backlog.files or self._restored.files
+        busy = self._round or self._observer.noticed or queued or self._waits or self._is_storing_deferred
         return self._scanned and not busy and self._recorder is not None and self._recorder.settled
 
     @property
@@ -166,6 +169,7 @@ class Keeper:
         stores = self._set.stores
         async with AsyncExitStack() as stack:
             stack.callback(self._backlog.close)
+            stack.callback(self._restored.close)
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
             await look_for_containers(self._set)
@@ -287,7 +291,7 @@ class Keeper:
                 raise recorder.writer.failure
             self._observer.tick(scanning=bool(self._round))
             self.received()
-            recorder.compact_if_due(busy=bool(self._backlog.files))
+            recorder.compact_if_due(busy=bool(self._backlog.files or self._restored.files))
             await self._clock.sleep(_TICK_S)
 
     async def _rounds(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
@@ -356,7 +360,7 @@ class Keeper:
 
         ``doubt_ns`` is the ctime from which on a scanned file is read although its status is unchanged.
         """
-        intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns, self._absence)
+        intake = Intake(reading.source, reading.stored, self._backlog, self._restored, doubt_ns, self._absence)
         intake.is_awaited = self._set.waits
         try:
             few = self._set.waits and not noticed.trees and len(noticed.paths) <= _FEW_FILES
@@ -407,6 +411,19 @@ class Keeper:
                 self._from_backlog = ()
                 self._is_backlog_sent = False
             self._first_copy = self._first_copy and bool(self._backlog.files)
+            if self._restored.files:
+                await self._read_restored(recorder, reading, uploads)
+
+    async def _read_restored(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
+        """Store one entry with the new status of restored files. Only content that has changed is uploaded."""
+        changes = await asyncio.to_thread(self._restored.take, WAIT_FILES, _RESTORED_BYTES)
+        with recorder.batch(reading, uploads) as batch:
+            await self._read(batch, changes)
+            again = await recorder.append(batch, uploads, Lane.BACKLOG, self._progress)
+        await recorder.writer.wait_for_slots(recorder.writer.sent)
+        self._restored.add(again)
+        self._restored.done(changes)
+        self._wake_backlog.set()
 
     async def _take_backlog(self) -> Sequence[PathChange]:
         """Take the changes for one entry from the backlog, and remember them as being stored."""
@@ -449,7 +466,8 @@ class Keeper:
                 await recorder.record_parents()
             if self._scanned and await asyncio.to_thread(self._needs_scan):
                 self._observer.scan_soon()
-            if noticed := self._observer.take_unannounced(scan=self._scanned and not self._backlog.files):
+            may_scan = self._scanned and not (self._backlog.files or self._restored.files)
+            if noticed := self._observer.take_unannounced(scan=may_scan):
                 began = self._clock.monotonic()
                 await self._in_background(noticed, recorder, self._backlog.add)
                 if b"" in noticed.trees:
@@ -471,7 +489,7 @@ class Keeper:
     ) -> T:
         """Compare paths with the stored files outside a round, and give the changes to ``use``, in another thread."""
         now_ns = microseconds(self._clock.now()) * 1000
-        intake = Intake(self._set.source, recorder.stored, self._backlog, now_ns, self._absence)
+        intake = Intake(self._set.source, recorder.stored, self._backlog, self._restored, now_ns, self._absence)
         try:
             result = await asyncio.to_thread(use, intake.changes(noticed))
         finally:

@@ -52,6 +52,18 @@ class StoredFiles:
         """Return whether the stores can be relied on to have a version's content, so that it needs no new upload."""
         return self._trusted or version.run == self._run
 
+    def seems_restored(self, path: bytes, found: Stat) -> bool:
+        """Decide whether a file has the size and the mtime of a version that a recovery has given this history.
+
+        Such a file differs from its version only by the new disk's inode and ctime, unless its mtime was set back.
+        """
+        if not (self._trusted and self._lineage and self._lineage.has_recovery):
+            return False
+        version = self.current(path)
+        if version is None or version.line in self._lineage.limits:
+            return False
+        return (version.kind, version.size, version.mtime_ns) == (found.kind, found.size, found.mtime_ns)
+
     def files(self, tree: bytes) -> Iterator[bytes]:
         """Return the paths of the stored regular files at and below a path, in tree order."""
         current = chain.from_iterable(map(VersionPage.items, self._pages(tree)))
