@@ -48,6 +48,20 @@ def test_without_any_leader_it_takes_over() -> None:
     assert _election().takeover_reason(TakeoverObservation(None), 0.0) == "no leader has been seen yet"
 
 
+def test_a_leader_that_has_been_silent_since_the_recovery_is_not_waited_for_again() -> None:
+    def reason(seen: TakeoverObservation, beat_at_recovery: int = 1) -> str:
+        contender = Contender(2, is_recovered=True, beacon_at_recovery=(3, beat_at_recovery))
+        return Election(TakeoverTimeouts(5.0), 0, 0.0, contender).takeover_reason(seen, 0.0)
+
+    long_ago = replace(_IDLE, uptime_s=60.0)
+    assert reason(long_ago) == "the leader has been silent since the recovery"
+    assert reason(replace(_IDLE, uptime_s=4.0)) == ""
+    assert reason(long_ago, beat_at_recovery=0) == ""
+    asleep = replace(long_ago, leader=replace(_LEADER, idle_s=120.0))
+    assert reason(asleep) == ""
+    assert reason(replace(asleep, wake_up_overdue=True)) == "the leader has been silent since the recovery"
+
+
 def test_silent_stores_are_no_evidence_of_a_missing_leader() -> None:
     election = _election()
     assert election.takeover_reason(_STREAMED, 0.0) == ""

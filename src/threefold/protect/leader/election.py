@@ -7,6 +7,8 @@ other's epochs:
 - The leader counts as silent when its beacon has not *changed* for a while, measured with the waiting server's clock.
 - The leader counts as dead or cut off when the primary takes writes, is reachable from here, and has no standby that
   streams. This timer restarts when the leader reports that it is between two epochs, and when another epoch is claimed.
+- A recovery has recorded the beacon of its time. If that is still the newest one, the leader has been silent for at
+  least as long as the recovered primary runs.
 - A server that was fenced before it could stream doubles its timeouts for the next attempt.
 
 The leader may also stream from another server, of which our primary is a clone or a recovery. While its beacon allows
@@ -67,6 +69,7 @@ class TakeoverObservation:
     beacon_unknown: bool = False  # too few stores answered to know whether a beacon exists
     started: str = ""  # the start of the primary's postmaster, if it answered
     wake_up_overdue: bool = False  # an idle leader has had the time to answer this machine's request
+    uptime_s: float = 0.0  # of the primary's postmaster
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,13 +77,15 @@ class Contender:
     """The primary for which a DRaaS server waits.
 
     ``new_part`` means that it does not continue the log, ``is_recovered`` that it is a candidate for a succession, and
-    ``is_heir`` that a catch-up has fenced the log for it.
+    ``is_heir`` that a catch-up has fenced the log for it. ``beacon_at_recovery`` is the epoch and the beat that its
+    recovery has read, or zeros.
     """
 
     timeline: int = 0
     new_part: bool = False
     is_recovered: bool = False
     is_heir: bool = False
+    beacon_at_recovery: tuple[int, int] = (0, 0)
 
 
 class Election:
@@ -131,6 +136,9 @@ class Election:
             silence += WAKE_S
         if now - self._changed >= silence:
             return f"the leader has been silent for {silence:g} s"
+        is_as_at_recovery = self._contender.is_recovered and self._beat == self._contender.beacon_at_recovery
+        if is_as_at_recovery and not awaits_wake_up and seen.uptime_s >= silence:
+            return "the leader has been silent since the recovery"
         return self._reason_without_stream(leader, seen, now)
 
     def _reason_without_beacon(self, seen: TakeoverObservation, now: float) -> str:

@@ -31,6 +31,7 @@ _RESTART_S = 60.0
 _SQL_TIMEOUT_S = 2.0
 _PRIMARY_STATE_SQL = f"""
 SELECT NOT pg_is_in_recovery() AS production, {STARTED_SQL} AS started,
+       extract(epoch FROM now() - pg_postmaster_start_time())::float8 AS uptime_s,
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams,
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s) AS chosen
 """  # noqa: S608 - only constants
@@ -50,6 +51,7 @@ class _PrimaryState(NamedTuple):
 
     production: bool = False
     started: str = ""
+    uptime_s: float = 0.0
     streams: bool = False
     chosen: bool = False
 
@@ -92,6 +94,7 @@ async def wait_for_leadership(
                 beacon_unknown=not known,
                 started=state.started,
                 wake_up_overdue=wake_up_overdue,
+                uptime_s=state.uptime_s,
             )
             if why := election.takeover_reason(seen, clock.monotonic()):
                 if elected is ElectionOutcome.AFTER_WAIT:

@@ -188,6 +188,7 @@ class LeaderLoop:
             new_part=new_part,
             is_recovered=gate.standing.role is ProductionRole.CANDIDATE,
             is_heir=self._admission.expects_promotion,
+            beacon_at_recovery=gate.server.origin.beacon if gate.server.origin and not fenced else (0, 0),
         )
         outcome = await wait_for_leadership(
             self._deps, self._active, self._primary, timeouts, contender, fenced=fenced, choice=gate.mark_of_choice
