@@ -54,6 +54,7 @@ class StoreHealth:
     requests: int
     failures: int
     consecutive_failures: int
+    is_unheard: bool = False  # it has had requests, and has answered none
 
 
 @dataclass(slots=True)
@@ -66,6 +67,7 @@ class _StoreStats:
     requests: int = 0
     failures: int = 0
     consecutive_failures: int = 0
+    has_answered: bool = False
 
     def took(self, operation: StoreOperation, seconds: float, now: float) -> None:
         """Add a latency sample: a request of this operation has taken ``seconds``, and ended at ``now``."""
@@ -93,6 +95,7 @@ class HealthBook:
             stats.consecutive_failures += 1
             return
         stats.consecutive_failures = 0
+        stats.has_answered = True
         if size <= SMALL:
             stats.took(operation, seconds, now)
             if operation in _WRITES:
@@ -124,6 +127,7 @@ class HealthBook:
                 requests=stats.requests,
                 failures=stats.failures,
                 consecutive_failures=stats.consecutive_failures,
+                is_unheard=stats.requests > 0 and not stats.has_answered,
             )
             for name, stats in self._stats.items()
         )

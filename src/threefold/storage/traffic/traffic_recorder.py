@@ -20,6 +20,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.sealed_document import DocumentFormat
+from threefold.kernel.majority import QUORUM
 from threefold.storage.stores.beacons import Beacon, Certainty, list_beacons
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
@@ -82,6 +83,8 @@ class TrafficRecorder:
         new = new_counts(now, self._saved)
         health = self._health.snapshot(self._clock.monotonic())
         answering = {each.name for each in health if not each.consecutive_failures}
+        if len(heard := answering - {each.name for each in health if each.is_unheard}) >= QUORUM:
+            answering = heard  # a short command would otherwise wait for a lost store twice at its end
         stores = {name: store for name, store in self._stores.items() if name in answering}
         if not new or not stores:
             return
