@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -14,9 +15,12 @@ import pytest
 from tests.support.command_line import place
 from tests.support.plain_output import unwrapped
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import SUPERUSER, Cluster, cluster
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.sites.lost_site import Machine, machine, until_stores_agree
+from threefold.cli.up import foreground, run
+from threefold.cli.up.options import UpOptions
 from threefold.postgres.server.process import Server
+from threefold.settings.home import Home
 from threefold.settings.opened_stores import open_stores
 from threefold.settings.sections.sections import load
 from threefold.storage.stores.store import list_keys
@@ -90,6 +94,7 @@ async def test_a_second_disaster_before_the_new_snapshot_loses_nothing(place: Pa
         async with here.up("dr", *ADMIN, THREEFOLD_SNAPSHOT__READ_RATE="32kB/s") as up:
             assert CONTINUES in unwrapped(up.output)
             assert "each confirmed change is on two of three stores" in unwrapped(up.output)
+            assert "checking the primary" not in up.output
             await site.save("third")
             await site.run("dr", "prune")
             assert (await site.run("dr", "status"))["protected"]
@@ -130,3 +135,30 @@ async def test_a_snapshot_that_only_one_store_has_is_replaced_before_up_reports(
             assert "People can work meanwhile" in said
             assert said.index("making commits wait") < said.index("only one store has parts")
             assert await site.snapshot_timelines("dr") == [1, 2]
+
+
+async def test_with_service_the_services_protect_a_recovered_server_from_the_start(
+    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Plain processes stand in for the units. tests/system/containers has the same with systemd."""
+    async with _lost_site(place) as site:
+        await site.recover("dr")
+        home, units = Home.at(place / "dr"), []
+
+        async def install(*_: object) -> dict[str, Any]:
+            for command in (("protect", "--wait"), ("files", "run")):
+                site.here.start(*command, "--config", home.config)
+                units.append(command[0])
+            return {"type": "result", "user": "root"}
+
+        monkeypatch.setenv("PGPASSWORD", PASSWORD)
+        monkeypatch.setattr(run, "systemd_runs", lambda: True)
+        monkeypatch.setattr(foreground, "running_services", lambda _: units)
+        monkeypatch.setattr(foreground, "_install_services", install)
+        await asyncio.to_thread(run.up, UpOptions(folder=home.folder, admin=SUPERUSER, service=True))
+        said = unwrapped("".join(capsys.readouterr()))
+        assert "Threefold is running as services" in said
+        assert "The services run as root" in said
+        assert said.count("checking the primary") == 1  # at the old site
+        assert await site.primary.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
+        await site.save("third")

@@ -4,6 +4,10 @@ LIVES = {
     "old-site-boots": "begin a; off a; recover b; protect b; off b; boot a; boot b; retire a",
     "rehearsal-and-clone": "begin a; recover b quiet; rehearse b; clone c; boot c",
     "files-later": "begin a archive; damage a quiet; destroy a; recover b to=1 later; protect b",
+    "second-disaster-at-once": """
+        begin a archive; lose_store S2; destroy a; recover b; protect b inherits; work b; destroy b busy=files
+        recover c; protect c inherits
+    """,
     "wrong-moment-first": """
         begin a; work a; work a; destroy a; recover b to=2; protect b; off b
         recover c to=4; protect c; boot b; off c; idle b seconds=130; boot c; take_over b

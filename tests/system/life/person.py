@@ -345,7 +345,10 @@ class Person:
         site.history.points.append(Point(found))
 
     def protect(self, site: Site) -> None:
-        """Takes the sheet's last step. It may need --take-over only if production has lived since the recovery."""
+        """Takes the sheet's last step. It may need --take-over only if production has lived since the recovery.
+
+        ``inherits``: the protection must continue from an earlier snapshot, and no new one ends while the site runs.
+        """
         world, before = self._world, self._before
         former = world.sites[before.production]
         if before.healthy and not former.protected:
@@ -360,6 +363,18 @@ class Person:
             raise up.failure()
         former.protected = False
         checks.until_protected(site)
+        if self._step.has("inherits"):
+            self._stay_on_earlier_snapshot(site)
+
+    def _stay_on_earlier_snapshot(self, site: Site) -> None:
+        """Begins a snapshot that takes hours, for which the leader's own waits, and prunes all that can go."""
+        site.threefold("snapshot --read-rate 32kB/s").prints("copying the database")
+        for _ in range(2):
+            self._run_job(site, "prune")
+        self._world.expire_moments()
+        listed = site.threefold("list").result()
+        if any(each["timeline"] == listed["log"]["timeline"] for each in listed["snapshots"]):
+            self._world.fault("at once", f"`up` at {site.name} has waited for a snapshot")
 
     def rehearse(self, site: Site) -> None:
         """Takes the sheet's last step beside a living production, and leaves the machine as it is."""

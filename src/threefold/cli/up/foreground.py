@@ -26,18 +26,20 @@ from threefold.features.registered import FEATURES
 from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
+from threefold.host.systemd.folder_services import running_services
 from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
 from threefold.host.up.existing_steps import ExistingPrimaryState, ExistingPrimarySteps, create_lost_store
 from threefold.host.up.flow import UpRequest, bring_up, guard_duty, run_with_guard
 from threefold.host.up.own_steps import OwnPrimaryState, OwnPrimarySteps
 from threefold.host.up.restarts import RestartCallbacks, with_hint
+from threefold.host.up.servers import CommandOutput
 from threefold.host.up.stack import Stack
 from threefold.host.up.up_lock import HeldLock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
-from threefold.kernel.process.child_process import python_command, start_child
+from threefold.kernel.process.child_process import python_command, start_child, start_child_async
 from threefold.protect.guard.guard_wiring import start_marks, stores_may_lack_commits
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
@@ -84,6 +86,38 @@ def beside_services(home: Home, given: UpOptions, services: Sequence[str]) -> No
     if given.new_store is not None:
         create_lost_store(home, given.new_store)
     execute(_existing_steps(home, given, UpTerminal(output)).complete(services), output)
+
+
+def protect_by_services(home: Home, given: UpOptions) -> bool:
+    """Prepare a recovered primary, install the services, and return when they protect it. False if none has started."""
+    output = given.output
+    installed: dict[str, Any] = {}
+
+    async def install() -> list[str]:
+        try:
+            installed.update(await _install_services(home, output))
+        except ThreefoldError:
+            if running_services(home.folder):  # `up` cannot run beside them
+                raise
+        return running_services(home.folder)
+
+    if not execute(_existing_steps(home, given, UpTerminal(output)).protect_by_services(install), output):
+        return False  # `up` protects by itself, and its own attempt reports the error
+    del installed["type"]
+    output.report(installed, f"The services run as {escape(installed['user'])}, and start at each boot.")
+    return True
+
+
+async def _install_services(home: Home, output: Output) -> dict[str, Any]:
+    """Run `threefold service install`, and return its result. Raises its error."""
+    arguments = ["service", "install", str(home.folder), "--json"]
+    as_root(arguments)  # raises unless the command can become root, after it has kept our variables
+    process = await start_child_async(python_command("threefold", *arguments, flags=["-P"]), stdout=subprocess.PIPE)
+    printed, _ = await process.communicate()
+    found = CommandOutput("service install", output.detail, output.warn)
+    for line in printed.decode().splitlines():
+        found.add("", line)
+    return found.result(f"exit code {process.returncode}", despite_error=False)
 
 
 def take_over_beside(home: Home, given: UpOptions) -> None:

@@ -29,6 +29,9 @@ class UpOptions(Options, work="run:up"):
     [bold]Only production is protected.[/] A recovered database becomes production if the old one has shown no life
     since the recovery. Otherwise, and for a clone or a replaced primary, --admin asks first or ends with exit code 3.
 
+    [bold]After a recovery[/], the protection continues from the stored snapshot, and a new one follows in the
+    background. If none leads to the database, as after --to, `up` waits for one, and says how long that takes.
+
     With Patroni or CloudNativePG, --admin only prepares the role. The rest is shown in their terms.
 
     [bold]For a trial[/] (`threefold init` without --database) it also runs PostgreSQL, the CRM with a sample company,

@@ -15,13 +15,14 @@ from rich.markup import escape
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.cli.up.options import UpOptions
 from threefold.cli.up.question import may_ask
-from threefold.host.init.from_stores.successor import follows_attack, is_new
+from threefold.host.init.from_stores.successor import follows_attack, is_new, is_recovered
 from threefold.host.systemd.folder_services import running_services, stopped_services
 from threefold.host.systemd.sudo import as_root
 from threefold.host.up import hand_over
 from threefold.host.up.start_obstacles import obstacles, refusal, standby_folder
 from threefold.host.up.up_lock import hold_up_lock, is_free, up_is_service
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.installation import systemd_runs
 from threefold.kernel.parsing import text_file
 from threefold.kernel.process.child_process import start_child
 from threefold.settings.home import Home
@@ -44,6 +45,12 @@ def up(given: UpOptions) -> None:
     if services:
         _beside_services(home, given, services)
         return
+    if _begins_with_services(home, given):
+        from threefold.cli.up import foreground  # noqa: PLC0415 - a slow import
+
+        if foreground.protect_by_services(home, given):
+            return
+        home = Home.at(given.folder)
     with hold_up_lock(home.folder, standby_folder(home)) as lock:
         hand_over.clear(home.folder)
         home.link_stores()
@@ -61,6 +68,20 @@ def _services_that_run(home: Home, given: UpOptions) -> list[str]:
     """The services of the folder, unless this process is one of them."""
     is_service = up_is_service() or (given.stores_only and "NOTIFY_SOCKET" in os.environ)
     return [] if is_service else running_services(home.folder)
+
+
+def _begins_with_services(home: Home, given: UpOptions) -> bool:
+    """Decide whether the services protect a recovered server from the start, without a hand-over from `up`.
+
+    People wait for that. Local stores have to run before. Only a running `up` passes on --agent, and the variables that
+    override settings.
+    """
+    if not (given.service and given.admin and is_recovered(home.settings) and systemd_runs()):
+        return False
+    from threefold.host.systemd.system_settings import is_override  # noqa: PLC0415 - a slow import
+
+    needs_up = given.agent or home.local_stores or any(map(is_override, os.environ))
+    return not needs_up and is_free(home.folder)
 
 
 def _beside_services(home: Home, given: UpOptions, services: list[str]) -> None:

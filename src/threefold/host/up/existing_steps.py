@@ -10,7 +10,7 @@ import asyncio
 import os
 import pwd
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -45,13 +45,14 @@ from threefold.host.up.flow import (
 )
 from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.production_check import ProductionCheck
-from threefold.host.up.restarts import with_hint
+from threefold.host.up.restarts import beside, with_hint
 from threefold.host.up.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.notes import Detail
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.process.planned import SetUpMark
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.hosts import has_several
 from threefold.protect.applications.recognition import recognise
 from threefold.protect.components import primary_of
@@ -68,6 +69,7 @@ from threefold.storage.server.server_process import create_bucket
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
 _PRIMARY_POLL_S: Final = 2.0
 _ACTIVE_SITE_TIMEOUT_S: Final = 15.0
+_LATE_S: Final = 30.0  # longer than the wait for an idle leader
 _RELOAD_S: Final = 5.0
 _POLL_S: Final = 0.5
 
@@ -137,6 +139,7 @@ class ExistingPrimarySteps:
         self._reports = dialogue.reports
         self._administrator = administrator
         self._clock = SystemClock()
+        self._has_two_stores = False
 
     def announce_stores(self, stack: Stack) -> None:
         home = stack.home
@@ -165,6 +168,11 @@ class ExistingPrimarySteps:
                 await production.look()
             if is_first:
                 await self._refuse_lone_store()
+            if production.finds_successor:
+                await self._start_servers(stack)
+                await self._until_successor_is_led(stack, production)
+                return
+            if is_first:
                 await self._check(stack, refuse=True)
             await self._start_servers(stack)
             if not is_first:
@@ -197,6 +205,27 @@ class ExistingPrimarySteps:
             last = await self._last_step()
         await self._report(stack, {}, last, services)
 
+    async def protect_by_services(self, install: Callable[[], Awaitable[Sequence[str]]]) -> bool:
+        """Prepare a recovered primary, and let the services protect it from the start. Its commits wait for none yet.
+
+        That saves the start of `up`'s own servers, and the hand-over. ``install`` returns the units that run. Returns
+        False if none does.
+        """
+        stack = Stack(self._home, self._clock, lambda *_: None)
+        await asyncio.gather(self._refuse_lone_store(), self._follow_active_site())
+        await self._prepare(await self.primary.access())
+        stack.home = self._home
+        async with self._production_check() as production:
+            await production.look()
+            SetUpMark(self._home.folder, self._clock).begin()
+            self._reports.note("starting the protection")
+            if not (services := await install()):
+                return False
+            await self._until_successor_is_led(stack, production)
+        await self.take_first_snapshot(stack, None)
+        await self._report(stack, {}, await self._last_step(), services)
+        return True
+
     async def take_over_beside(self) -> None:
         """Make the primary production while another `threefold up` runs, and wait until its servers protect it."""
         await self._follow_active_site()
@@ -217,10 +246,30 @@ class ExistingPrimarySteps:
         """Wait until the DRaaS server confirms. Raises Refused if the primary is not to become production."""
         await production.during(self.primary.until_confirming([APPLICATION_NAME], self._clock, production.note_wait))
 
+    async def _until_successor_is_led(self, stack: Stack, production: ProductionCheck) -> None:
+        """Wait until the DRaaS server confirms for a recovered primary, and check the system only if that is late.
+
+        The check uploads megabytes to each store, and waits for a lost one. These stores and this primary's settings
+        have passed it before the disaster.
+        """
+
+        async def check_later() -> None:
+            await self._clock.sleep(_LATE_S)
+            await self._check(stack, refuse=False)
+
+        checking = beside(check_later(), "the check", self._reports)
+        try:
+            await self._until_led(production)
+        finally:
+            await cancel_and_wait(checking)
+
     async def _refuse_lone_store(self) -> None:
         settings = self._home.settings
+        if self._has_two_stores:
+            return
         if refusal := await lone_store_refusal(settings, may_release=successor.has_own_database(settings)):
             raise refusal
+        self._has_two_stores = True
 
     async def _reach_primary(self, stack: Stack) -> RoleAccess:
         """Wait until the active site's primary answers. Until then the stores can serve a recovery.

@@ -38,6 +38,7 @@ from threefold.protect.components import open_unchecked
 from threefold.protect.guard.guard_wiring import guard_files
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet
 from threefold.settings.home import Home
+from threefold.settings.no_credentials import lacks_credentials
 
 _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
 _DEGRADED_MEASUREMENTS: Final = 3
@@ -229,13 +230,15 @@ async def measure(home: Home, features: HealthFeatures, *, settle: bool) -> Syst
     clock = SystemClock()
     deadline = clock.monotonic() + _SETTLE_S
     protected = 0
+    lacks_store = any(lacks_credentials(home.settings, store) for store in home.settings.store)
+    enough = 1 if lacks_store else _DEGRADED_MEASUREMENTS  # without a store's key, the state stays degraded
     while True:
         async with open_unchecked(home.settings) as parts:
             status = await read_status(parts, features, used_s=0)
         assessment, of_database = status.protection.assessment, status.protection.database
         if of_database and of_database.protected and all(each.is_settled for each in status.protection.files):
             protected += 1  # also if degraded, as by a store that is a moment late, or by a gap in the files
-        is_settled = protected >= _DEGRADED_MEASUREMENTS or (assessment.protected and not assessment.reasons)
+        is_settled = protected >= enough or (assessment.protected and not assessment.reasons)
         if not settle or is_settled or clock.monotonic() > deadline:
             return status
         await clock.sleep(_POLL_S)

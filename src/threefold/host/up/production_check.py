@@ -45,10 +45,12 @@ class ProductionCheck:
     """Judges the primary at ``dsn`` while `up` waits for its protection.
 
     With ``take_over``, the person has decided already. With ``stays``, `up` is a boot: it only warns, and keeps its
-    servers running for a later decision.
+    servers running for a later decision. After `look`, ``finds_successor`` says that the primary is a recovered server
+    that is about to succeed a production.
     """
 
     def __init__(self, home: Home, dsn: str, dialogue: UpDialogue, *, take_over: bool, stays: bool) -> None:
+        self.finds_successor = False
         self._home = home
         self._primary = PrimaryAddress(dsn, primary_of(home.settings).slot)
         self._dialogue = dialogue
@@ -83,6 +85,7 @@ class ProductionCheck:
         judgement = None if self._is_decided else await self._judge()
         if judgement is None:
             return
+        self.finds_successor = judgement.standing.role is ProductionRole.CANDIDATE and judgement.leader is not None
         await self._check_system(judgement, refuses=self._take_over)
         if is_chosen(judgement.server, judgement.chain):
             return

@@ -315,7 +315,9 @@ class Servers:
 class CommandOutput:
     """Passes each step and note to ``note``, and keeps only the outcome: a scrub reports its progress for days."""
 
-    def __init__(self, verb: str, note: Callable[[str], None]) -> None:
+    def __init__(self, verb: str, note: Callable[[str], None], warn: Callable[[str], None] | None = None) -> None:
+        """Prepare for the output of ``verb``. Without ``warn``, a warning counts as a note."""
+        self._warn = warn
         self._verb = verb
         self._note = note
         self._result: dict[str, Any] | None = None
@@ -330,6 +332,8 @@ class CommandOutput:
             self._error = found
         elif kind == "note" and found.get("waiting"):
             CALLER.get().note(Waiting(found.get("text", "")))
+        elif kind == "note" and found.get("warning") and self._warn:
+            self._warn(found.get("text", ""))
         elif kind == "note":
             self._note(with_kind(f"  {found.get('text', '')}", found))
         elif kind == "progress" and not found.get("done"):
