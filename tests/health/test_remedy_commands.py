@@ -38,6 +38,10 @@ _UPLOADS = '[[files]]\nname = "uploads"\npath = "uploads"\nexclude = ["*.tmp"]\n
 
 # The kinds that need another system than the one of this file, by the test that runs their commands.
 ELSEWHERE = {
+    "cli/store/test_replace_at_url.py::test_a_killed_command_is_repeated_and_folders_are_served": [
+        "store-create-once",
+        "stores-at-site",
+    ],
     "features/managed_database/test_protection.py::test_the_draas_server_reports_a_dead_follower": ["source"],
     "health/monitor/test_writable_servers.py::test_a_second_writable_server_is_critical": ["several-primaries"],
     "health/status/test_status_of_files.py::test_the_status_follows_the_agent_and_its_hints_work": ["files"],

@@ -71,6 +71,11 @@ def recovery_file_record(system: str) -> str:
     return f".recovery-file-{system}.json"
 
 
+def replacement_mark(system: str) -> str:
+    """Name the file in which `store replace` names the new store, so that the running DRaaS server begins."""
+    return f".replacement-{system}"
+
+
 def store_memory(system: str) -> str:
     """Name the file that records that a system's stores had a log, and what they keep."""
     return f".stores-{system}.json"

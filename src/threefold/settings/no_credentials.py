@@ -20,7 +20,7 @@ from threefold.kernel.output.remedy import Command
 from threefold.kernel.store_kinds import Credential, kind_of
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
-from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
+from threefold.storage.quorum.store_status import NO_CREDENTIALS
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.environment import EXPECTED_IDENTITY, identity_of
 from threefold.storage.stores.store import RefusingStore, Unknown
@@ -112,7 +112,7 @@ def credential_hint(settings: Settings, store: Store) -> str:
     """Say what to do about a store without credentials, which after a recovery is usually lost."""
     if any(each.replaces == store.name for each in settings.store):
         return f"to follow its replacement: threefold store replace {store.name}"
-    return f"if it is lost, see {REPLACE_PAGE}. Else give its key: {how_to_give(settings, store)}"
+    return f"if it is lost, run `{replace_command(store.name)}`. Else give its key: {how_to_give(settings, store)}"
 
 
 def stores_without_key(settings: Settings) -> list[Store]:
@@ -133,7 +133,8 @@ def credential_warnings(settings: Settings) -> list[str]:
 def credential_remedies(settings: Settings) -> list[str]:
     """Say only what to do about each missing key, for a command whose report names the fault."""
     return [
-        f"If {store.name} is lost, see {REPLACE_PAGE}. Else give its key:  {how_to_give(settings, store)}"
+        f"If {store.name} is lost, run `{replace_command(store.name)}`. "
+        f"Else give its key:  {how_to_give(settings, store)}"
         for store in stores_without_key(settings)
     ]
 

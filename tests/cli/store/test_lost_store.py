@@ -78,7 +78,7 @@ def test_a_store_without_a_key_leads_to_its_replacement(config: Path) -> None:
     seen = StoreSeen("S1", "silent", False, None, "S1 has no credentials")
     (alert,) = of_stores(SimpleNamespace(store_problems={"S1": seen.reason}, set_back=(), stores=(seen,)), ())
     (remedy,) = credential_remedies(load(config))
-    assert all("replace-a-store" in each for each in (alert.remedy, remedy))
+    assert all("threefold store replace S1 URL" in each for each in (alert.remedy, remedy))
     add_successor(config, free_port(), "env:NEW")
     assert credential_remedies(load(config)) == credential_warnings(load(config)) == []
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -22,7 +21,6 @@ from threefold.kernel.output.progress import NoProgress
 from threefold.protect.components import Components
 from threefold.protect.leader.store_replacement import change_membership
 from threefold.protect.reports.leader_beacon import StoreLine
-from threefold.settings.deployment import Deployment
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
@@ -70,7 +68,6 @@ async def _abandon(stores: dict[str, _Store], monkeypatch: pytest.MonkeyPatch) -
 
     monkeypatch.setattr(ReplaceOptions, "open", opened)
     monkeypatch.setattr(ReplaceOptions, "settings", None)
-    monkeypatch.setattr(store_replace, "deployment_of", lambda _: Deployment("test", Path()))
     await store_replace._abandon(ReplaceOptions(as_json=True), NAMED)
 
 
@@ -132,5 +129,5 @@ async def test_the_command_waits_until_the_new_store_is_complete(monkeypatch: py
     monkeypatch.setattr(store_replace, "current_leader", read_leader)
     monkeypatch.setattr(store_replace, "_POLL_INTERVAL_S", 0.0)
     parts = Components(*cast("Any", (None, CLOCK, stores, None, KEYRING, None, JOINT.completed(), stores)))
-    await store_replace.ReplacementMonitor(parts, NAMED, NoProgress()).wait()
+    await store_replace._ReplacementMonitor(parts, NAMED, NoProgress()).wait()
     assert states == []

@@ -24,8 +24,13 @@ from tests.support.sites.uploads import Uploads
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import until
+from threefold.health.checks import conditional_create
+from threefold.health.checks.site_stores import site_finding
+from threefold.kernel.output.finding import Finding
+from threefold.kernel.output.remedy import Command
 from threefold.postgres.server.process import Server
 from threefold.settings.sections.sections import load
+from threefold.storage.stores.store import CreateResult
 
 __all__ = ["place"]  # a fixture
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
@@ -112,6 +117,14 @@ def key_of(server: str, name: str) -> dict[str, str]:
     return {f"{name}_KEY": server, f"{name}_SECRET": f"the secret of {server}"}
 
 
+def remedy_words(findings: list[Finding], name: str, url: str) -> list[str]:
+    """The command in a finding's remedy, with the address filled in."""
+    (command,) = (
+        part for each in findings if each.id == name for part in each.remedy.parts if isinstance(part, Command)
+    )
+    return [url if word == "URL" else word for word in command.split()[1:]]
+
+
 def url_of(nas: SftpServer) -> str:
     return f"{nas.url}/dr?host_key={nas.host_key}&at_site=false"
 
@@ -168,7 +181,12 @@ async def test_a_killed_command_is_repeated_and_folders_are_served(site: Site, p
             "location of S1" in (await site.replace("S4", site.bucket(1, "t"), code=2, **key_of("S1", "S5")))["error"]
         )
         assert site.config.read_text() == before
-        assert (await site.replace("S4", moved, **key_of("S2", "S5")))["stores"] == ["S1", "S3", "S5"]
+        overwrites = remedy_words(
+            [conditional_create._finding("S4", CreateResult.CREATED)], "store-create-once/S4", moved
+        )
+        assert (await site.run(*overwrites, **key_of("S2", "S5")))["stores"] == ["S1", "S3", "S5"]
+        at_site = remedy_words([site_finding(load(site.config))], "stores-at-site", site.bucket(3, "new"))
+        assert (await site.run(*at_site, "--dry-run", **key_of("S3", "S3")))["joining"] == "S6"
         assert not (site.folder / "run/S4.pid").exists()
         assert "outdated" not in json.dumps((await site.run("status"))["protection"])
     assert "cannot use the changed" not in up.output

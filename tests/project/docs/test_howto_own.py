@@ -7,7 +7,7 @@ import pytest
 from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import application, own
 from tests.support.docs.pages import blocks
-from tests.support.docs.terminal import UP, Terminal, Typed, terminal
+from tests.support.docs.terminal import UP, Terminal, terminal
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import Site
@@ -93,22 +93,24 @@ async def test_a_second_server_and_other_stores() -> None:
         await Guide("docs/howto/replace-a-store.md#restore-a-lost-store", shell, places).start("serving")
         await here.whole()
 
-        await _replace(here, shell, second)
+        await _replace(here, shell)
 
 
-async def _replace(here: Site, shell: Terminal, protect: Typed) -> None:
-    """S3 by S4, with the section of the page."""
+async def _replace(here: Site, shell: Terminal) -> None:
+    """S2 by S4 with the command, and then S3 by S5 with the section of the page."""
+    urls = {}
+    for name in ("S4", "S5"):
+        urls[name] = f"http://127.0.0.1:{(await here.add_store(name)).port}"
+        shell.variable(f"{name}_KEY", name)
+        shell.variable(f"{name}_SECRET", here.secrets[f"{name}_SECRET"])
+    bucket = f"'s3://crm-dr/threefold?endpoint={urls['S4']}&at_site=false'"
     page = "docs/howto/replace-a-store.md#replace-a-store"
-    added = await here.add_store("S4")
-    shell.variable("S4_KEY", "S4")
-    shell.variable("S4_SECRET", here.secrets["S4_SECRET"])
+    guide = Guide(page, shell, {"sftp://ann@backup.example/~/dr": bucket})
+    await guide.run()
+
     (section,) = (block.text for block in blocks(page) if block.language == "toml")
-    section = section.replace("https://s4.example:9101", f"http://127.0.0.1:{added.port}")
-    here.config.write_text(f"{here.config.read_text()}\n{section}")
-    guide = Guide(page, shell)
+    here.config.write_text(f"{here.config.read_text()}\n{section.replace('https://s5.example:9101', urls['S5'])}")
     await guide.run()  # --dry-run
-    await protect.interrupt()
-    await shell.start("threefold protect", STREAMING)
     await guide.run()
     await guide.run(code=3)  # there is nothing to abandon any more
 

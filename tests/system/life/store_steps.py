@@ -121,19 +121,26 @@ def _counts(status: dict[str, Any], name: str) -> bool:
 
 
 def replace_store(world: World, store: Store, step: Step) -> None:
-    """Replaces a lost store by one of its kind. ``alive``: the old store answers until it is replaced."""
+    """Replaces a lost store by one of its kind. ``alive``: the old store answers until it is replaced.
+
+    S3 is replaced by editing the settings, and every other store with the one command.
+    """
     site = world.production
     if not step.has("alive"):
         store.stop()
     new = world.add_store(world.situation.stores[-1])
-    settings.add_store(site, new, replaces=store.name)
     key, secret = new.credentials
     variables = {f"{new.name}_KEY": key, f"{new.name}_SECRET": secret}
-    site.threefold(f"store replace {store.name} --dry-run", **variables).result()
-    site.restart_up()
-    site.threefold(f"store replace {store.name}").result()
-    settings.spread(world)
-    site.restart_up()
+    if store.name == "S3":
+        settings.add_store(site, new, replaces=store.name)
+        site.threefold(f"store replace {store.name} --dry-run", **variables).result()
+        site.restart_up()
+        site.threefold(f"store replace {store.name}").result()
+        settings.spread(world)
+        site.restart_up()
+    else:
+        site.threefold(f"store replace {store.name} {new.option}", **variables).result()
+        settings.spread(world)
     store.stop()
 
 

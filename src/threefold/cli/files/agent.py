@@ -34,6 +34,7 @@ from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import STARTED_AFTER_S
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.opened_stores import named_stores
+from threefold.settings.replacement_mark import mark_file
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.stores.connecting.connection_policy import CallerRole
@@ -60,7 +61,7 @@ async def run_reopening(given: FilesRunOptions, agent_of: Callable[[Components],
                 hint="restart the agent, or restore the old settings",
             )
 
-    reload = SettingsReload(given.config, check_usable, SystemClock(), log_event)
+    reload = SettingsReload(given.config, check_usable, SystemClock(), log_event, mark=mark_file(settings))
     before: Settings | None = None
     while True:
         try:

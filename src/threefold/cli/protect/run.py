@@ -197,7 +197,7 @@ async def _protect(
     start = {"the mark of the start": partial(start_marks(found).show_start, APPLICATION_NAME, has_started, clock)}
     checks = partial(leader_checks, config)
     reopened_for: Membership | None = None
-    reload = StoreReload(config)
+    reload = StoreReload(config, found)
     async with LastAlert(found, APPLICATION_NAME, stop.is_set) as last, background_tasks(agents | start, clock, report):
         while not stop.is_set():
             try:

@@ -53,7 +53,7 @@ async def _sentinel(
     writes: float,
 ) -> None:
     site = _local_site(found) if site is None else site
-    reload = StoreReload(config)
+    reload = StoreReload(config, found)
     while True:
         async with monitors.observing(found, open_parts(found, verb="sentinel")) as (parts, feed):
             targets = [

@@ -7,6 +7,7 @@ that results in equal settings (a comment, another order) is ignored.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Final
@@ -27,10 +28,14 @@ Adopt = Callable[[Settings], Awaitable[Settings]]
 class SettingsReload:
     """Watches the settings file for changes that a running process can adopt.
 
-    ``check`` raises a ThreefoldError for settings that this process cannot change to while it runs.
+    ``check`` raises a ThreefoldError for settings that this process cannot change to while it runs. A change of the
+    file ``mark`` counts like one of the settings file.
     """
 
-    def __init__(self, path: Path, check: Callable[[Settings], object], clock: Clock, report: Report) -> None:
+    def __init__(
+        self, path: Path, check: Callable[[Settings], object], clock: Clock, report: Report, *, mark: Path | None = None
+    ) -> None:
+        self._mark = mark
         self._path = path
         self._check = check
         self._clock = clock
@@ -79,7 +84,10 @@ class SettingsReload:
 
     def _digest(self) -> bytes:
         """The digest of the file; empty if it cannot be read now."""
+        mark = b""
+        with suppress(OSError):
+            mark = self._mark.read_bytes() if self._mark else b""
         try:
-            return sha256(self._path.read_bytes()).digest()
+            return sha256(self._path.read_bytes() + mark).digest()
         except OSError:
             return b""

@@ -1,7 +1,8 @@
 """Lets a running process follow the tables [[store]] of its settings file, so that a replacement needs no restart.
 
 Commits may wait for such a process. So it changes to a store's new login only after that has worked, and it keeps its
-stores if the new tables do not fit the log's membership.
+stores if the new tables do not fit the log's membership. The DRaaS server begins a replacement only on request
+(settings/replacement_mark.py).
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from threefold.settings.opened_stores import (
     open_configured,
     store_configs,
 )
+from threefold.settings.replacement_mark import is_requested, mark_file
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
 from threefold.storage.quorum.object_keys import FORMAT
@@ -38,8 +40,8 @@ from threefold.storage.stores.store import Unknown, Unmarked
 class StoreReload:
     """Follows the stores for a process that reads its other settings only at its start, such as the DRaaS server."""
 
-    def __init__(self, config: Path) -> None:
-        self._reload = SettingsReload(config, lambda _: None, SystemClock(), log_event)
+    def __init__(self, config: Path, settings: Settings) -> None:
+        self._reload = SettingsReload(config, lambda _: None, SystemClock(), log_event, mark=mark_file(settings))
 
     async def run(self, work: Coroutine[Any, Any, None], parts: Components) -> Settings | None:
         """Run ``work`` until it ends. If the stores change first, cancel it, and return the next settings."""
@@ -64,6 +66,9 @@ async def _with_stores_of(parts: Components, file: Settings) -> Settings:
     announced = await read_membership(parts.all_stores, parts.keyring, parts.clock)
     now = announced if announced.generation > parts.membership.generation else parts.membership
     named = named_stores(new)
+    is_begun = named.joining in {"", named_stores(used).joining, now.joining, *now.stores}
+    if not (is_begun or is_requested(new, named.joining)):
+        return used
     named.voters(now)
     named.following(now)
     tables = {each.name: each for each in new.store}

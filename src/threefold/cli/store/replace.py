@@ -13,11 +13,10 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.cli.init.prompts import dialogue_of_process
-from threefold.cli.init.restart import restart_lines
 from threefold.cli.shared.common import execute
+from threefold.cli.shared.output import Output
 from threefold.cli.store.options import ReplaceOptions
 from threefold.health.checks.site_stores import site_finding
-from threefold.host.systemd.folder_services import running_services
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import duration, size
@@ -29,6 +28,7 @@ from threefold.protect.reports.wake_up import current_leader
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.no_credentials import keys_to_enter, replace_command
 from threefold.settings.opened_stores import named_stores
+from threefold.settings.replacement_mark import end_request, request_replacement
 from threefold.settings.sections.sections import Settings, load
 from threefold.settings.store_markers import mark_new_member
 from threefold.storage.quorum import object_keys
@@ -90,8 +90,7 @@ async def _follow(given: ReplaceOptions, named: ConfiguredStores) -> None:
     async with given.open("store") as parts:
         await _prepare(given, parts, named)
         started = parts.clock.monotonic()
-        with given.output.progress() as progress:
-            membership = await ReplacementMonitor(parts, named, progress).wait()
+        membership = await until_replaced(parts, named, given.output)
         seconds = parts.clock.monotonic() - started
     facts = {
         "stage": "replaced",
@@ -108,6 +107,15 @@ async def _follow(given: ReplaceOptions, named: ConfiguredStores) -> None:
     )
 
 
+async def until_replaced(parts: Components, named: ConfiguredStores, output: Output) -> Membership:
+    """Have the running DRaaS server make the replacement, and return the new membership. Raises Refused."""
+    request_replacement(parts.settings, named.joining)
+    with output.progress() as progress:
+        membership = await _ReplacementMonitor(parts, named, progress).wait()
+    end_request(parts.settings)
+    return membership
+
+
 def finishing_command(settings: Settings) -> str:
     """Return the command that carries the replacement in the settings through to its end."""
     new = next(each for each in settings.store if each.replaces)
@@ -115,7 +123,7 @@ def finishing_command(settings: Settings) -> str:
 
 
 @dataclass(slots=True)
-class ReplacementMonitor:
+class _ReplacementMonitor:
     """Polls the stores and shows the progress until the new three stores vote and the new one is complete."""
 
     parts: Components
@@ -235,8 +243,7 @@ async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
         facts,
         f"{named.joining} passes all tests (a create takes {probed.create_p50 * 1000:.0f} ms). "
         f"{size(left)} must be copied.",
-        f"At the latest after a restart, Threefold copies them, and then {named.joining} replaces {named.leaving}.",
-        *(restart_lines(given.settings) if running_services(given.settings.folder) else ()),
+        f"To begin: threefold store replace {named.leaving}",
     )
 
 
@@ -253,8 +260,8 @@ async def _abandon(given: ReplaceOptions, named: ConfiguredStores) -> None:
             case "filling":
                 given.output.result(
                     {"stage": "filling", "leaving": named.leaving, "joining": named.joining},
-                    f"The new store is still being filled. To cancel, remove {named.joining} from the settings and "
-                    f"{escape(deployment_of(given.settings).restart_advice())}.",
+                    f"The new store is still being filled. To cancel, remove {named.joining} from the settings. "
+                    f"They must then have {named.leaving}.",
                 )
                 return
             case "joint":

@@ -27,7 +27,7 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.keep_safe import renew_sheet_and_file
 from threefold.cli.store import served_store
 from threefold.cli.store.options import ReplaceOptions
-from threefold.cli.store.replace import ReplacementMonitor, finishing_command, replace_as_configured, stored_bytes
+from threefold.cli.store.replace import finishing_command, replace_as_configured, stored_bytes, until_replaced
 from threefold.health.checks.site_stores import site_finding
 from threefold.host.init.for_database.sftp import names_sftp
 from threefold.host.init.new_store import NewStore, is_address_of, next_name, read_new_store
@@ -49,6 +49,7 @@ from threefold.protect.leader.store_replacement import HAS_LOG_HINT, membership_
 from threefold.settings.home import Home
 from threefold.settings.no_credentials import how_to_give, lacks_credentials, replace_command
 from threefold.settings.opened_stores import config_of, config_without_login, named_stores, open_configured
+from threefold.settings.replacement_mark import request_replacement
 from threefold.settings.sections.sections import Settings, load, load_tables
 from threefold.settings.sections.store_section import Store
 from threefold.settings.store_markers import declare_empty
@@ -144,6 +145,7 @@ class _Replacement:
                 return
         for path, secret in secrets.items():
             store_secret(self._config, path, secret, self._owner())
+        request_replacement(self._settings, name)  # first, so that a killed command leaves nothing half begun
         change_settings(self._config, text, {})
         self._settings = load(self._config)
         self._output.note(f"{name} is in the settings. If this command is interrupted, run it again.")
@@ -303,8 +305,7 @@ class _Replacement:
             if self._table(self._old) is None:  # its server would serve the new data in the same folder
                 await served_store.stop_serving(self._home, self._old, self._output)
             await served_store.start_serving(self._home, new, self._owner(), self._output)
-        with self._output.progress() as progress:
-            return await ReplacementMonitor(parts, named_stores(parts.settings), progress).wait()
+        return await until_replaced(parts, named_stores(parts.settings), self._output)
 
 
 @asynccontextmanager

@@ -26,9 +26,13 @@ from threefold.kernel.installation import systemd_runs
 from threefold.kernel.parsing import text_file
 from threefold.kernel.process.child_process import start_child
 from threefold.settings.home import Home
-from threefold.settings.no_credentials import credential_remedies, credential_warnings, lacks_credentials
+from threefold.settings.no_credentials import (
+    credential_remedies,
+    credential_warnings,
+    lacks_credentials,
+    replace_command,
+)
 from threefold.settings.sections.toml_tables import OFF
-from threefold.storage.quorum.store_status import REPLACE_PAGE
 
 
 def up(given: UpOptions) -> None:
@@ -174,7 +178,9 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
         given.output.warn("\n".join(restart_lines(home.settings)))
     completed = Home.at(given.folder, new_store=given.new_store)
     if len(questions.lost) == 1:  # a replacement needs both other stores
-        given.output.note(f"going on without {questions.lost[0]}. To replace it later: {REPLACE_PAGE}")
+        given.output.note(
+            f"going on without {questions.lost[0]}. To replace it later: {replace_command(questions.lost[0])}"
+        )
     else:
         _warn_of_stores(completed, given)
     return completed

@@ -242,7 +242,7 @@ def _of_stores(context: Context) -> list[Check]:
                     "The store overwrites an object that exists, so an old leader cannot be fenced.",
                     "STORE",
                     (Severity.CRITICAL,),
-                    conditional_create.REMEDY,
+                    conditional_create.remedy_for("STORE"),
                 )
             },
             every_s=context.at_most(MINUTE_S),

@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.remedy import ManualPage, Remedy
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import CreateResult, ObjectStore, Unknown
 
@@ -18,11 +18,12 @@ KEY: Final = "beacons/checks"
 _BODY: Final = b"Threefold tests that this object cannot be created again.\n"
 _TIMEOUT_S: Final = 10.0
 _ATTEMPTS: Final = 3  # the first one creates an absent object, and the store may be emptied before the second
-REMEDY: Final = Remedy(
-    "undo the change at that store, such as versioning on Ceph or a new proxy, or replace the store (",
-    ManualPage("docs/howto/replace-a-store.md"),
-    ")",
-)
+
+
+def remedy_for(store: str) -> Remedy:
+    """Say what to do about a store that overwrites objects."""
+    undo = "undo the change at that store, such as versioning on Ceph or a new proxy"
+    return Remedy(f"{undo}, or run ", Command("store replace", store, "URL").quoted)
 
 
 async def check_stores(stores: Mapping[str, ObjectStore]) -> list[Finding]:
@@ -49,7 +50,7 @@ def _finding(store: str, answer: CreateResult | Unknown) -> Finding:
         name,
         Severity.CRITICAL,
         cause,
-        REMEDY,
+        remedy_for(store),
         consequence="an old DRaaS server cannot be fenced, so a take-over can lose confirmed commits",
         plain_consequence="an old Threefold service cannot be locked out, so a take-over can lose confirmed commits",
     )

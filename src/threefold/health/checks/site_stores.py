@@ -13,7 +13,7 @@ from threefold.kernel import local_files
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.network.loopback import is_loopback
 from threefold.kernel.output.finding import Finding, Severity
-from threefold.kernel.output.remedy import ManualPage, Remedy
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store, places_of
 
@@ -49,7 +49,7 @@ def site_finding(settings: Settings) -> Finding | None:
     )
     if _share_a_disk(settings, stores):
         effect += ", or of the disk that they share"
-    remedy = Remedy(f"replace {surplus} elsewhere (", ManualPage("docs/howto/replace-a-store.md"), ")")
+    remedy = Remedy(f"replace {surplus} elsewhere with ", Command("store replace", stores[-1].name, "URL").quoted)
     if not on_machine:
         remedy = Remedy(remedy, "; if one is elsewhere already, set at_site = false in its [[store]]")
     return Finding(KIND, Severity.WARNING, f"{who} are {where}", remedy, effect, subject=SUBJECT)

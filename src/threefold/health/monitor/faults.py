@@ -23,13 +23,13 @@ from threefold.kernel.output.finding import (
     Severity,
     Trait,
 )
-from threefold.kernel.output.remedy import Command, ManualPage, Remedy
+from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import duration, exact_duration
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, UNABLE_GUARD_SESSION
 from threefold.protect.primary.agent_links import agent_command
 from threefold.protect.primary.commit_wait import PrimaryState
 from threefold.protect.snapshot.damaged_pages import KnownDamage
-from threefold.storage.quorum.store_status import NO_CREDENTIALS, REPLACE_PAGE
+from threefold.storage.quorum.store_status import NO_CREDENTIALS
 
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0
@@ -141,7 +141,7 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
 def _unavailable_store(name: str, problem: str, remedy: str) -> Finding:
     """Report a store that does not count for commits. ``problem`` is its error, as the leader reports it."""
     if NO_CREDENTIALS in problem:
-        replace_it = Remedy("if it is lost, replace it (", ManualPage(REPLACE_PAGE), ")")
+        replace_it = Remedy("if it is lost, run ", Command("store replace", name, "URL").quoted)
         remedy = Remedy(replace_it, ". Otherwise ", Command("store status").quoted, " says how to give its key")
     return Finding(
         _STORE + name,

@@ -216,17 +216,14 @@ def _stores(settings: Settings, silent: Sequence[str], option: str) -> SetupItem
     command = ""
     silent = [name for name in silent if name not in replaced]
     if len(silent) == 1:  # replacing another store now would leave one copy
-        text = (
-            f'{silent[0]} does not answer. If it is lost, add a [[store]] with replaces = "{silent[0]}" to the '
-            "settings. Test it, and restart Threefold."
-        )
-        command = f"threefold store replace {silent[0]} --dry-run {option}"
+        text = f"{silent[0]} does not answer. If it is lost, replace it. URL is the new store's address."
+        command = f"threefold store replace {silent[0]} URL {option}"
     elif len(silent) >= QUORUM:
         text = f"{' and '.join(silent)} do not answer. No store can be replaced until two stores answer."
         command = f"threefold store status {option}"
     elif len(names) > 1:
-        text = f'{risk} Add a [[store]] elsewhere with replaces = "{names[-1]}", test it, and restart Threefold.'
-        command = f"threefold store replace {names[-1]} --dry-run {option}"
+        text = f"{risk} Replace {names[-1]} by a store elsewhere. URL is its address."
+        command = f"threefold store replace {names[-1]} URL {option}"
     page = "docs/howto/replace-a-store.md"
     return SetupItem(
         key="stores", title="Stores have separate addresses", done=not command, text=text, command=command, page=page

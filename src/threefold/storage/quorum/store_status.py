@@ -20,7 +20,6 @@ from threefold.storage.stores.store import ABSENT, Unknown
 
 VERSION = 1
 NO_CREDENTIALS = "has no credentials"
-REPLACE_PAGE = "docs/howto/replace-a-store.md"
 NEW_LOG_PAGE = "docs/howto/replace-a-store.md#only-one-store-is-left"
 _GRACE_S = 1.0
 

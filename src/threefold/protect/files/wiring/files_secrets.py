@@ -15,6 +15,7 @@ from typing import Final
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.installation import systems_folder
 from threefold.protect.files.sources.file_source import excluding
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.files_section import FileSet
@@ -101,6 +102,8 @@ def _own_paths(settings: Settings) -> Iterator[Path]:
         folder / local_files.recovery_file(settings.system.name),
         Path(f"/etc/threefold/{settings.system.name}{local_files.VARIABLES_SUFFIX}"),
     )
+    if folder == systems_folder():  # `store replace` writes a key there before the settings name it
+        yield folder / local_files.SECRETS
     if settings.keys.master == _KEY_OF_INIT and all(os.path.lexists(folder / each) for each in _FOLDERS_OF_INIT):
         yield from (folder, *(folder / name for name in _SECRET_FOLDERS))
     variables = (name for store in settings.store if store.secret is None for name in store.kind.file_variables)
