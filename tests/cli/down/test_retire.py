@@ -7,18 +7,25 @@ import re
 import signal
 import socket
 from pathlib import Path
+from unittest.mock import patch
 
 import psycopg
 import pytest
 
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.processes import VERB, Process
-from tests.support.sites.guarded import Guarded, guarded
+from tests.support.sites.guarded import BOTH, Guarded, guarded
 from tests.support.sites.other_machine import another_machine
 from tests.support.sites.protect_process import Site
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
+from threefold.cli.service.package_removal import Answer, _ask_primary, _wait_obstacle
+from threefold.health.alerts import last_alert_sender
 from threefold.health.alerts.fault_beacons import read_entries
+from threefold.health.alerts.last_alert_sender import LastAlertSender
 from threefold.health.facts.fact_table import access_of
+from threefold.kernel import local_files
+from threefold.kernel.clock import SystemClock
+from threefold.settings.sections.sections import load
 
 pytestmark = pytest.mark.slow
 _HARMFUL = re.compile(
@@ -57,6 +64,12 @@ async def _replace(system: Guarded) -> Site:
     return new
 
 
+async def _answer_for_package(here: Site) -> str:
+    """Returns what the removal of the package would learn about this site."""
+    with patch.dict(os.environ, here.environment()):
+        return await _ask_primary(here.config)
+
+
 async def _settings(here: Site) -> list[tuple[object, ...]]:
     return await here.primary.sql("SELECT pg_read_file('postgresql.auto.conf'), pg_read_file('pg_hba.conf')")
 
@@ -83,6 +96,11 @@ async def test_a_replaced_machine_sends_one_message_and_gives_no_harmful_hint() 
             with pytest.raises(psycopg.OperationalError):
                 await commit
 
+        # The watcher of mass changes leaves production's log alone.
+        watcher = old.run("records", "watch")
+        await watcher.wait_for_output("not watching: this primary was replaced")
+        watcher.kill()
+
         for running in (False, True):
             if running:
                 await old.primary.server.start()
@@ -92,6 +110,7 @@ async def test_a_replaced_machine_sends_one_message_and_gives_no_harmful_hint() 
         up = _start(old, "up", old.home, "--admin", SUPERUSER)
         assert await up.ended() == 3
         assert "--retire" in up.output
+        assert "--retire" in _wait_obstacle(old.config, await _answer_for_package(old)).hint
 
         message, *others = hook.accepted[earlier:]
         assert not others, [each["text"] for each in (message, *others)]
@@ -105,6 +124,19 @@ async def test_a_replaced_machine_sends_one_message_and_gives_no_harmful_hint() 
         async with new.parts() as parts:  # production ends and repeats only the faults of this log
             entries, _ = await read_entries(access_of(parts))
         assert not [each for each in entries if "replaced" in each.text]
+
+
+async def test_a_files_agent_that_ends_before_any_judgement_sends_the_one_message() -> None:
+    async with guarded(files=False, max_wait="forever") as system:
+        old = system.here
+        await _replace(system)
+        earlier = len(system.hook.accepted)
+        old.primary.server.settings = {**old.primary.server.settings, "synchronous_standby_names": BOTH}
+        await old.primary.server.start()
+        with patch.dict(os.environ, old.environment()), patch.object(last_alert_sender, "_REPLACED_S", HANG_S):
+            for _ in range(2):
+                await LastAlertSender(load(old.config), "threefold_files", None, SystemClock()).send()
+        assert [each["fault"] for each in system.hook.accepted[earlier:]] == [f"not-production/{socket.gethostname()}"]
 
 
 async def test_one_command_retires_only_a_replaced_machine() -> None:
@@ -131,6 +163,7 @@ async def test_one_command_retires_only_a_replaced_machine() -> None:
         with pytest.raises(psycopg.OperationalError):
             await commit
         await until(lambda: system.guard.code is not None, "end of the guard")
+        assert await _answer_for_package(old) == Answer.FREE
         once = await _settings(old)
         assert "This machine is retired" in await _down(old, "--retire")
         assert await _settings(old) == once
@@ -164,3 +197,6 @@ async def test_one_command_retires_only_a_replaced_machine() -> None:
         with pytest.raises(psycopg.OperationalError):
             await commit
         assert (await new.done("status"))["standing"]["state"] == "production"
+
+        (old.home / local_files.STORAGE).mkdir()  # the stores now count as those of this folder
+        assert "keeps running here, because production uses S1, S2 and S3" in await _down(old, "--retire")

@@ -51,7 +51,11 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
     """Read settings and keys again whenever the watcher returns: a store or the master key may have been replaced."""
     settings, opener, ask = given.settings, given.opener, cache(ask_opener)
     while True:
-        await _until(settings, is_replaced=False)
+        if guard_files(settings).successor():
+            health.trouble = "not watching: this primary was replaced"
+            log_event(health.trouble)
+            await _until(settings, is_replaced=False)
+            health.trouble = ""
         try:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
                 await _watch_unless_replaced(_setup(parts, given), health, settings)
