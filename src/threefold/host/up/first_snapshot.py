@@ -47,7 +47,7 @@ SELECT backup_streamed AS done, backup_total AS total FROM pg_stat_progress_base
 WHERE application_name = %s AND backup_total > 0 AND backup_streamed > 0
 """
 _NOTES: Final = {
-    StoredBase.INHERITED: "the protection continues from the stored snapshot; a new one follows in the background",
+    StoredBase.INHERITED: "the protection continues from the stored snapshot; a new one follows by itself",
     StoredBase.ONE_COPY: "taking a snapshot: only one store has parts of the last one or of its log.\n"
     "People can work meanwhile. Until it ends, a recovery depends on that store.",
     StoredBase.MISSING: "taking a snapshot: no stored one leads to this database.\n"
