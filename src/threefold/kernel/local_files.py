@@ -50,6 +50,7 @@ SETTING_UP: Final = ".setting-up"  # `up` sets the system up; its time is that o
 FROM_STORES: Final = "from-stores"  # `init --from-stores` made the folder; the first `up` deletes the mark
 RECOVERED: Final = ".after-recovery"  # `recover` has started a successor; the next `up` deletes the mark
 WHOLE_RECOVERY: Final = ".whole-recovery.json"  # `recover FILE` made the folder; it has what a repeated run needs
+SILENT_STORES: Final = ".silent-stores.json"  # `recover FILE` has just found these stores silent
 HAD_SERVICES: Final = ".had-services"  # `down --release` removed services, so hints propose `up --service`
 
 RECOVERY_SHEET: Final = "recovery-sheet.html"  # the page to print, with which the system comes back on another machine

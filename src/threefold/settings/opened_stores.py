@@ -24,13 +24,14 @@ from threefold.settings.no_credentials import (
 )
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
+from threefold.settings.silent_stores import silent_stores, use_once_it_answers
 from threefold.storage.quorum.membership import ConfiguredStores
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.new_keys import KeyFollower
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.open_store import StoreConfig, await_turns, open_store, shares_objects
-from threefold.storage.stores.store import ObjectStore
+from threefold.storage.stores.store import ObjectStore, RefusingStore
 
 
 def named_stores(settings: Settings) -> ConfiguredStores:
@@ -46,14 +47,19 @@ async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, Ob
     configs = store_configs(settings)
     clock = SystemClock()
     health = HealthBook(config.name for config in configs)
-    stores = {
-        config.name: ObservedStore(_locking(settings, open_configured(settings, config), clock), clock, health)
-        for config in configs
-    }
-    followers = [_key_follower(settings, stores[config.name], config, clock) for config in configs]
-    following = [asyncio.create_task(each.run()) for each in followers]
+    clients = {config.name: _locking(settings, open_configured(settings, config), clock) for config in configs}
+    silent = {name: RefusingStore(name, failure) for name, failure in silent_stores(settings.folder).items()}
+    stores = {name: ObservedStore(silent.get(name, client), clock, health) for name, client in clients.items()}
+
+    async def follow(name: str, keys: KeyFollower) -> None:
+        if name in silent:
+            await use_once_it_answers(stores[name], clients[name], settings.folder, clock)
+        await keys.run()
+
+    followers = {config.name: _key_follower(settings, stores[config.name], config, clock) for config in configs}
+    following = [asyncio.create_task(follow(name, keys)) for name, keys in followers.items()]
     try:
-        await await_turns(configs)
+        await await_turns([each for each in configs if each.name not in silent])
         yield stores, health, clock
     finally:
         await cancel_and_wait(*following)

@@ -61,6 +61,7 @@ from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import OFF
+from threefold.settings.silent_stores import forget_silent, mark_silent, still_silent
 
 _Opened = tuple[Mapping[str, Any], str]  # the JSON result of `threefold up`, and the user's next step
 _OLD_SERVER: Final = "Keep the old server off. If it has survived, retire it: docs/howto/old-machine-is-back.md"
@@ -72,13 +73,17 @@ def recover_whole(given: RecoverOptions, file: Path | None, folder: Path) -> Non
     record = WholeRecovery.of(folder)
     read: list[str] = []
     if record and record.into:
+        forget_silent(folder)
         _check_continuation(given, file, record, folder)
     elif file:
         record, read = _make_folder(given, file, folder)
     else:
         raise BadInput("the recovery file is required", hint="name it: threefold recover FILE")
     use_settings(folder / local_files.SETTINGS)
-    _WholeRun(given, folder, record, read).run()
+    try:
+        _WholeRun(given, folder, record, read).run()
+    finally:
+        forget_silent(folder)
 
 
 def _check_continuation(given: RecoverOptions, file: Path | None, record: WholeRecovery, folder: Path) -> None:
@@ -116,6 +121,7 @@ def _make_folder(given: RecoverOptions, file: Path, folder: Path) -> tuple[Whole
         questions = SecretQuestions(config, Dialogue() if given.yes else dialogue, output)
         questions.for_settings()
         questions.for_stores()
+    mark_silent(folder, made.reading.failures)
     return record, [each.name for each in made.members if each.answers]
 
 
@@ -216,6 +222,7 @@ class _WholeRun:
 
     def _recover(self, earlier: Marker) -> None:
         """Recover what an ``earlier`` run has left, protect it, and start the application."""
+        still_silent(self._folder)
         given = self._options()
         order = order_of(given)
         order = replace(order, files=replace(order.files, merges=True), resumes_server=True)
@@ -279,6 +286,7 @@ class _WholeRun:
         return ["--admin", self._server.superuser, "--secrets-were-asked", *service]
 
     def _up_command(self, arguments: Sequence[str]) -> Sequence[str]:
+        still_silent(self._folder)
         return python_command("threefold", "up", str(self._folder), *arguments, *self._output.options, flags=["-P"])
 
     def _run_up(self) -> Mapping[str, Any]:

@@ -187,6 +187,7 @@ class StoredSystem:
     sources: Mapping[str, str]
     warnings: tuple[str, ...]
     wrapped: tuple[bytes, ...] = ()  # the wrapped keys that are valid now
+    failures: Mapping[str, Unknown] = field(default_factory=dict)  # of the stores that were asked in vain
 
 
 async def read_system(
@@ -226,6 +227,7 @@ async def read_system(
             sources,
             tuple(warnings),
             tuple(await valid_wrapped_keys(stores, keyring)),
+            {each: answer for each, answer in answers.items() if isinstance(answer, Unknown)},
         )
 
 
