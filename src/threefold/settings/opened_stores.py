@@ -48,7 +48,7 @@ async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, Ob
     clock = SystemClock()
     health = HealthBook(config.name for config in configs)
     clients = {config.name: _locking(settings, open_configured(settings, config), clock) for config in configs}
-    silent = {name: RefusingStore(name, failure) for name, failure in silent_stores(settings.folder).items()}
+    silent = {name: RefusingStore(name, failure) for name, failure in silent_stores(settings.folder, clock).items()}
     stores = {name: ObservedStore(silent.get(name, client), clock, health) for name, client in clients.items()}
 
     async def follow(name: str, keys: KeyFollower) -> None:

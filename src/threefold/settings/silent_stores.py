@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import time
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -44,11 +43,11 @@ def forget_silent(folder: Path) -> None:
         (folder / local_files.SILENT_STORES).unlink()
 
 
-def silent_stores(folder: Path) -> dict[str, Unknown]:
+def silent_stores(folder: Path, clock: Clock) -> dict[str, Unknown]:
     """Return the last failure of each store that a recovery has just found silent."""
     file = folder / local_files.SILENT_STORES
     with suppress(OSError, ValueError, TypeError):
-        if 0 <= time.time() - file.stat().st_mtime < _FRESH_S:
+        if 0 <= clock.now().timestamp() - file.stat().st_mtime < _FRESH_S:
             return {name: Unknown(*failure) for name, failure in json.loads(file.read_bytes()).items()}
     return {}
 
