@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
@@ -17,8 +18,9 @@ import pytest
 
 from tests.support.command_line import place
 from tests.support.ports import free_port
-from tests.support.postgres.cluster import SUPERUSER, Cluster, cluster
+from tests.support.postgres.cluster import SUPERUSER, Cluster, cluster, small_disk
 from tests.support.processes import Process
+from tests.support.service.manager import UnitRunner
 from tests.support.sites.lost_site import Machine, machine
 from tests.support.sites.uploads import Uploads
 from tests.support.storage.products import Missing
@@ -26,6 +28,10 @@ from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import until
 from threefold.health.checks import conditional_create
 from threefold.health.checks.site_stores import site_finding
+from threefold.host.systemd import install
+from threefold.host.systemd.system_services import system_services
+from threefold.host.systemd.system_settings import read_folder
+from threefold.host.systemd.units import Runtime
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.remedy import Command
 from threefold.postgres.server.process import Server
@@ -185,10 +191,11 @@ async def test_a_killed_command_is_repeated_and_folders_are_served(site: Site, p
             [conditional_create._finding("S4", CreateResult.CREATED)], "store-create-once/S4", moved
         )
         assert (await site.run(*overwrites, **key_of("S2", "S5")))["stores"] == ["S1", "S3", "S5"]
+        assert "outdated" not in json.dumps((await site.run("status"))["protection"])
+        site.config.write_text(site.config.read_text().replace("[[store]]", "[[store]]\nat_site = true"))
         at_site = remedy_words([site_finding(load(site.config))], "stores-at-site", site.bucket(3, "new"))
         assert (await site.run(*at_site, "--dry-run", **key_of("S3", "S3")))["joining"] == "S6"
         assert not (site.folder / "run/S4.pid").exists()
-        assert "outdated" not in json.dumps((await site.run("status"))["protection"])
     assert "cannot use the changed" not in up.output
     site.here.stores[0].kill()
     await site.recovers()
@@ -213,3 +220,29 @@ async def test_a_newly_named_key_is_used_only_after_it_has_worked(site: Site) ->
         await until(lambda: up.output.count("settings reloaded") >= reloads + 2, "the reload of both processes")
         await site.uploads.progress()
         assert up.output.count("standby=threefold_files") == scans > 0
+
+
+async def test_the_services_follow_without_a_restart(site: Site, place: Path) -> None:
+    async with site.working():
+        pass
+    runtime = Runtime(Path(sys.executable), "root", place / "state", "json")
+    runtime.temporary_dir.mkdir(parents=True)
+    install.write_units(install.plan_installation(system_services(read_folder(site.folder), [], None), runtime, place))
+    with ExitStack() as cleanup:
+        read_only = cleanup.enter_context(small_disk(1))
+        units = [
+            UnitRunner(place / f"threefold-{role}@shop.service", place, read_only) for role in ("protect", "files")
+        ]
+        for unit in units:
+            cleanup.callback(unit.stop)
+            unit.start()
+        async with site.uploads.running(site.primary, place / "uploads", clients=1):
+            await site.uploads.progress()
+            before, site.uploads.longest_s = [unit.pid for unit in units], 0.0
+            words = ("store", "replace", "S2", site.bucket(2, "new"), "--config", site.config)
+            command = site.here.start(*words, environment=key_of("S2", "S2") | {"COLUMNS": "80"})
+            assert await command.ended() == 0, command.output
+            site.here.stores[0].kill()
+            await site.uploads.progress()
+        print(f"{command.output}the longest save took {site.uploads.longest_s:.1f} s")
+        assert [unit.pid for unit in units] == before

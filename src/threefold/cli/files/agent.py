@@ -136,11 +136,16 @@ async def _keys(parts: Components) -> None:
 
 
 async def _members(parts: Components) -> None:
-    """Return when the members have changed. Only the beginning of a replacement fences the agent, but not its end."""
+    """Return when a replacement has ended. Its beginning is left to the leader, which fences the agent anyway.
+
+    Commits wait for each start of the agent, so two starts must not follow each other at once.
+    """
+    if parts.membership.is_joint:
+        await parts.clock.sleep(_MEMBERS_INTERVAL_S)
     while True:
         await while_idle(FILES, parts.stores, parts.clock)
         now = await read_membership(parts.all_stores, parts.keyring, parts.clock)
-        if now.generation > parts.membership.generation:
+        if now.generation > parts.membership.generation and not now.is_joint:
             log_event("reopening the stores", members=", ".join(now.stores))
             return
         await parts.clock.sleep(_MEMBERS_INTERVAL_S)
