@@ -94,6 +94,7 @@ async def test_a_running_server_begins_a_replacement_only_on_request(tmp_path: P
     used = load_good(tmp_path)
     parts = Mock(settings=used, membership=INITIAL_MEMBERSHIP, stores=dict.fromkeys(("S1", "S2", "S3")))
     monkeypatch.setattr(store_reload, "read_membership", AsyncMock(return_value=INITIAL_MEMBERSHIP))
+    monkeypatch.setattr(store_reload, "open_configured", Mock(return_value=AsyncMock()))
 
     async def adopted(stores: str) -> Settings:
         return await store_reload._with_stores_of(parts, load_good(tmp_path, 'max_lag = "7s"', stores))
