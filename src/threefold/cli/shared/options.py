@@ -182,12 +182,8 @@ class KeyOptions(SystemOptions):
         from threefold.protect.components import open_parts
 
         with naming_stopped_stores(self.settings):
-            async with (
-                naming_other_systems(self.settings),
-                open_parts(
-                    self.settings, opener=self.opener, ask=ask_opener, verb=verb, two_suffice=two_suffice
-                ) as parts,
-            ):
+            opening = open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb, two_suffice=two_suffice)
+            async with naming_other_systems(self.settings), opening as parts:
                 yield parts
 
 
