@@ -343,6 +343,7 @@ class Placement:
         marker.reused = None  # only an unfinished recovery has claimed folders
         marker.isolated = self.connections.isolated
         marker.verdict = SavedVerdict(as_of=verdict.as_of, loss=verdict.loss, is_warning=verdict.is_warning)
+        marker.moment = moment_json(self.moment(self.planned.plan, stop))
         if self.request.files:
             marker.files = self._pending_files(self.planned.plan, stop)
             marker.index_warnings = indexes.warnings() if indexes else []

@@ -197,4 +197,4 @@ def test_the_way_to_fetch_it_suits_a_user_of_sudo(config: Path, monkeypatch: pyt
     said = "\n".join(keeping_lines(load(config), Path("/dr/shop.recovery"), Path("/dr/recovery-sheet.html")))
     assert "apart from the passphrase" in said
     assert "sudo install -o alice -m 600 /dr/shop.recovery /dr/recovery-sheet.html ~alice" in said
-    assert "scp alice@crm1:shop.recovery alice@crm1:recovery-sheet.html ." in said
+    assert "scp alice@crm1:shop.recovery .\n  scp alice@crm1:recovery-sheet.html ." in said

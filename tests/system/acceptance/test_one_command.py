@@ -28,6 +28,7 @@ from tests.support.processes import Process
 from tests.support.sites.lost_site import PASSPHRASE, RUNNING, Machine, machine, store_options
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import midday_zone, until
+from threefold.kernel import local_files
 from threefold.postgres.server.pid_file import postmaster_of
 from threefold.postgres.server.process import Server
 from threefold.recover.folder.marker import read_marker
@@ -123,7 +124,8 @@ async def test_the_file_brings_a_site_back_twice_despite_interruptions(place: Pa
         options = await site.lose(up, "old", then="data")
         site.rented[1].kill()
 
-        # The file is found, only the passphrase and the plan are asked for, and no leaves nothing behind.
+        # Only the passphrase and the plan are asked for, and no leaves nothing behind.
+        options.insert(0, site.file.name)
         code, screen = await _at_a_terminal(site, options, {r"Go on\?": "n"})
         assert_plain(screen, max_lines=32, allowed=["shares"])
         assert (code, screen.count("[y/"), "from S1 and S3, without S2" in screen) == (3, 1, True)
@@ -176,7 +178,7 @@ async def test_an_outdated_file_or_sheet_leads_to_the_new_store_before_a_single_
         for server in site.rented[:2]:
             server.kill()
 
-        refusal = await here.run("recover", *options, "--yes", code=1, **OPENS)
+        refusal = await here.run("recover", site.file, *options, "--yes", code=1, **OPENS)
         assert refusal["hint"].index("has replaced S2: add --store") < refusal["hint"].index("--from S3")
 
         bucket = store_options(*here.stores)[1] + "&name=S3"
@@ -187,6 +189,34 @@ async def test_an_outdated_file_or_sheet_leads_to_the_new_store_before_a_single_
         shutil.rmtree(place / "sheet")
 
         answers = {r"Do you have the key of S\d\?": "y", "file with the private key": str(own_key)}
-        code, screen = await _at_a_terminal(site, [*options, "--dry-run"], answers)
+        code, screen = await _at_a_terminal(site, [site.file.name, *options, "--dry-run"], answers)
         assert (code, "without S1" in screen, "has replaced S2" in unwrapped(screen)) == (0, True, True)
         assert postmaster_of(place / "data") is None
+
+
+async def test_a_repeated_command_neither_uses_an_outdated_database_nor_deletes_a_used_folder(place: Path) -> None:
+    async with _protected_site(place) as (site, _):
+        here = site.here
+        port = free_port()
+        options = [site.file, "--into", "data", "--port", str(port), "--no-files", "--yes", "--from", "S1"]
+        await here.run("recover", site.file, "--dry-run", "--to", "soon", code=2, **OPENS)
+        assert not (place / "dr").exists()
+
+        # With one store, the command ends before the protection, and production goes on.
+        first = _start(site, *options, "--take-over")
+        try:
+            assert await first.ended() == 0, first.output
+            await site.save("b")
+            refusal = await here.run("recover", *options, code=3, **OPENS)
+            assert ("lacks the latest commits" in refusal["error"], "--reuse" in refusal["hint"]) == (True, True), (
+                refusal
+            )
+            other = await here.run("recover", *options, "--to", "immediate", code=3, **OPENS)
+            assert "data" in other["error"]
+        finally:
+            Server(site.database.server.binaries, place / "data", port).kill()
+
+        # The folder of a plan that was never agreed has been put to use step by step.
+        (place / "old" / local_files.WHOLE_RECOVERY).write_text('{"system": "shop"}')
+        used = await here.run("recover", site.file, "--folder", "old", "--dry-run", code=3, **OPENS)
+        assert ("is not empty" in used["error"], (place / "old/keys/master.key").exists()) == (True, True)

@@ -72,8 +72,10 @@ async def test_one_command_brings_odoo_back_twice_and_one_replaces_the_lost_stor
         machine.wait_for(f"getent hosts {successor}.example.com")
         report = machine.enter(f"sudo threefold store replace {store} sftp://dr@{successor}.example.com/home/dr/crm")
         company.file = fetched_file(machine, report)
-        machine.wait_until_protected()
-        assert "recovery file" not in machine.enter("sudo threefold status")
+        status = machine.enter("sudo threefold status")
+        assert "crm: protected" in status
+        assert "restart" not in status
+        assert "recovery file" not in status
 
     machine.enter("sudo threefold alerts test")
     for _ in Polls("the alert of the last server", output=company.received):

@@ -228,7 +228,7 @@ async def make_folder(
     """Find the system, read it, and write its folder. Raises ThreefoldError."""
     with tempfile.TemporaryDirectory(prefix="threefold-") as scratch:
         stores, reading = await _find(stores, request, dialogue, output)
-        stores, reading, newer = await _with_newer(stores, reading, request, Path(scratch), dialogue)
+        stores, reading, newer = await _with_newer(stores, reading, request, Path(scratch), dialogue, output)
         members = members_of(stores, reading)
         reading = await with_last_switch(reading, voters_among(members, reading.membership), SystemClock())
         reading = replace(reading, warnings=(*reading.warnings, *_left_out(stores, members, reading)))
@@ -269,7 +269,12 @@ async def _find(
 
 
 async def _with_newer(
-    stores: list[GivenStore], reading: StoredSystem, request: FromStoresChoices, scratch: Path, dialogue: Dialogue
+    stores: list[GivenStore],
+    reading: StoredSystem,
+    request: FromStoresChoices,
+    scratch: Path,
+    dialogue: Dialogue,
+    output: Output,
 ) -> tuple[list[GivenStore], StoredSystem, list[NewerStore]]:
     """Add the stores that are newer than the sheet or the file, and read the system again with each.
 
@@ -288,6 +293,7 @@ async def _with_newer(
         if found is None and sum(each.answers for each in members) < QUORUM:
             found = await with_asked_key(offer, system, scratch, dialogue)
         if found:
+            output.note(f"{offer.news}, and is used")
             outdated = [each.given for each in members if each.name == found.name]
             stores = [each for each in stores if each not in outdated and each.name != found.name]
             stores.append(replace(found, as_of=stores[0].as_of))

@@ -11,6 +11,7 @@ from typing import Final
 from threefold.cli.records.options import WatchOptions
 from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
+from threefold.cli.shared.store_reload import StoreReload
 from threefold.features.undo.alerts.change_detector import AlertRules
 from threefold.features.undo.alerts.log_watcher import WATCHING, WatchHealth, WatchSetup, watch_log
 from threefold.features.undo.live_database import audit_trail, live_database
@@ -58,7 +59,8 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
             health.trouble = ""
         try:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
-                await _watch_unless_replaced(_setup(parts, given), health, settings)
+                watching = _watch_unless_replaced(_setup(parts, given), health, settings)
+                await StoreReload(given.config, settings).run(watching, parts)
         except Unavailable as error:
             log_event("cannot check for mass changes", level="warning", **error.for_log())
             await SystemClock().sleep(settings.alerts.interval.total_seconds())

@@ -7,24 +7,23 @@ repeated, so the same command continues after an interruption at any point.
 from __future__ import annotations
 
 import asyncio
-import json
 import os
 import shutil
-import subprocess
-import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future, wait
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Final
 
 from rich.markup import escape
 
-from threefold.cli.init.from_stores import FromStoresChoices, held_lines, rebuild, refuse_other_time, with_file
+from threefold.cli.init.from_stores import FromStoresChoices, Made, held_lines, rebuild, refuse_other_time, with_file
 from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.init.secrets import SecretQuestions
 from threefold.cli.recover.arguments import order_of
 from threefold.cli.recover.final_report import Report, without_markup
+from threefold.cli.recover.letting_in import LetIn, UpCall
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.plan_view import PlanView, ask_consent
 from threefold.cli.recover.recovered_files import why_application_waits
@@ -37,23 +36,23 @@ from threefold.cli.shared.output import Output
 from threefold.features.drill.stored_estimate import estimate_from_stores
 from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.given import serving_disks, stopped_disks
-from threefold.host.init.from_stores.successor import has_source
+from threefold.host.init.from_stores.successor import has_own_database, has_source
 from threefold.host.init.from_stores.waiting_settings import waiting_settings
-from threefold.host.recovering.files_step import FilesOutcome
-from threefold.host.recovering.machine_plan import WholeRecovery, make_way, plan_machine, services_of
+from threefold.host.recovering.machine_plan import WholeRecovery, make_way, plan_machine
 from threefold.host.recovering.recovery_order import RecoveryOrder
-from threefold.host.recovering.recovery_steps import RecoveryOutcome, resume_server, take_recovery_steps
-from threefold.host.recovering.start_at_boot import present_boot
+from threefold.host.recovering.recovery_steps import RecoveryOutcome, resume_finished, take_recovery_steps
 from threefold.host.systemd.systemctl import systemctl
+from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.installation import systemd_runs
-from threefold.kernel.output.words import together
 from threefold.kernel.parsing import text_file
-from threefold.kernel.process.child_process import python_command, start_child
 from threefold.kernel.process.daemon_thread import in_own_thread
 from threefold.recover.folder.marker import Marker, read_marker
+from threefold.recover.machine.first_checks import check_first, sole_recovery
+from threefold.recover.plan.targets import parse_target
+from threefold.recover.point.stored_histories import has_history
 from threefold.recover.sheet.file_format import from_text
 from threefold.recover.sheet.machine_steps import port_of
 from threefold.recover.sheet.recovery_sheet import default_data_folder, facts_of_stores
@@ -63,27 +62,47 @@ from threefold.settings.sections.sections import load
 from threefold.settings.sections.toml_tables import OFF
 from threefold.settings.silent_stores import forget_silent, mark_silent, still_silent
 
-_Opened = tuple[Mapping[str, Any], str]  # the JSON result of `threefold up`, and the user's next step
+_NOT_FOR_OWN_DATABASE: Final = ("history", "snapshot", "into", "port", "no_files", "from_store", "reuse")
 _OLD_SERVER: Final = "Keep the old server off. If it has survived, retire it: docs/howto/old-machine-is-back.md"
 _WAIT_FOR_UP: Final = "Start the application when `threefold up`, which now follows, says that it is protected."
 
 
 def recover_whole(given: RecoverOptions, file: Path | None, folder: Path) -> None:
     """Recover with this file into the settings' ``folder``. A folder whose plan was agreed needs no file any more."""
+    with sole_recovery(folder):
+        _remove_unless_agreed(folder)  # the stores may have newer settings by now
     record = WholeRecovery.of(folder)
-    read: list[str] = []
     if record and record.into:
-        forget_silent(folder)
         _check_continuation(given, file, record, folder)
+        made = None
     elif file:
-        record, read = _make_folder(given, file, folder)
+        record, made = _make_folder(given, file, folder)
     else:
         raise BadInput("the recovery file is required", hint="name it: threefold recover FILE")
     use_settings(folder / local_files.SETTINGS)
-    try:
-        _WholeRun(given, folder, record, read).run()
-    finally:
-        forget_silent(folder)
+    with sole_recovery(folder):
+        try:
+            if made:
+                _complete_folder(given, made)
+            read = [each.name for each in made.members if each.answers] if made else []
+            _WholeRun(given, folder, record, read).run()
+        finally:
+            forget_silent(folder)
+            _remove_unless_agreed(folder)  # it has the master key
+
+
+def _remove_unless_agreed(folder: Path) -> None:
+    """Delete a folder that this command has made, unless its plan was agreed, or another command has used it."""
+    record = WholeRecovery.of(folder)
+    if record is None or record.into or not is_free(folder):
+        return
+    home = Home.at(folder)
+    if home.owns_primary:
+        is_unused = not os.path.lexists(folder / local_files.PRIMARY)
+    else:
+        is_unused = not has_own_database(home.settings)
+    if is_unused:
+        shutil.rmtree(folder)
 
 
 def _check_continuation(given: RecoverOptions, file: Path | None, record: WholeRecovery, folder: Path) -> None:
@@ -94,10 +113,8 @@ def _check_continuation(given: RecoverOptions, file: Path | None, record: WholeR
         refuse_other_time(folder, as_of_time(given.as_of))
 
 
-def _make_folder(given: RecoverOptions, file: Path, folder: Path) -> tuple[WholeRecovery, list[str]]:
-    """Make the folder of the settings. Returns its record, and the names of the stores that were read."""
-    if WholeRecovery.of(folder):  # its plan was never agreed, and the stores may have newer settings by now
-        shutil.rmtree(folder)
+def _make_folder(given: RecoverOptions, file: Path, folder: Path) -> tuple[WholeRecovery, Made]:
+    """Make the folder of the settings, with the record of this recovery. Raises ThreefoldError."""
     if os.path.lexists(folder) and not (folder.is_dir() and not any(folder.iterdir())):
         raise Refused(
             f"{folder} is not empty; nothing was changed",
@@ -111,18 +128,20 @@ def _make_folder(given: RecoverOptions, file: Path, folder: Path) -> tuple[Whole
     record = WholeRecovery(request.name or "", request.file.content.owners if request.file else ())
     output.note("reading the stores")
     request = replace(request, more_files={local_files.WHOLE_RECOVERY: record.text()})
-    made = rebuild(folder, given.store or [], request, dialogue, output)
+    return record, rebuild(folder, given.store or [], request, dialogue, output)
 
-    config = folder / local_files.SETTINGS
+
+def _complete_folder(given: RecoverOptions, made: Made) -> None:
+    """Ask for the secrets that an outdated file lacks. Later, nobody may be watching."""
+    config, output = made.settings.folder / local_files.SETTINGS, given.output
     waiting = {each.off for each in waiting_settings(config)}
     if others := [each for each in made.held if each.paths not in waiting and each.may_use]:
         output.warn(escape("\n".join(held_lines(others, f"kept as {OFF}lines in {config}:"))))
-    if not (made.settings.system.as_of or given.from_store or given.dry_run):  # now, because nobody may watch later
-        questions = SecretQuestions(config, Dialogue() if given.yes else dialogue, output)
+    if not (made.settings.system.as_of or given.from_store or given.dry_run):
+        questions = SecretQuestions(config, Dialogue() if given.yes or given.as_json else dialogue_of_process(), output)
         questions.for_settings()
         questions.for_stores()
-    mark_silent(folder, made.reading.failures)
-    return record, [each.name for each in made.members if each.answers]
+    mark_silent(made.settings.folder, made.reading.failures)
 
 
 class _WholeRun:
@@ -140,38 +159,58 @@ class _WholeRun:
         self._into = (given.into or record.into or default_data_folder(self._settings)).absolute()
         self._port = given.port if given.port is not None else record.port or int(port_of(self._settings))
         self._has_services = systemd_runs() and os.geteuid() == 0 and not given.no_service
+        self._target = str(parse_target(given.to))
+        self._takes_over = given.take_over
         self._server = ServerFacts()
 
     def run(self) -> None:
         """Take the steps that are left."""
-        marker = read_marker(self._into)
-        has_database = bool(marker.finished) and self._record.into == self._into and not self._given.reuse
         if self._home.owns_primary:
             self._recover_own_database()
-        elif has_database and self._record.is_done:
+            return
+        marker = read_marker(self._into)
+        if not self._has_database(marker):
+            self._check_folder(marker)
+            if self._agree():
+                self._recover(Marker())
+        elif self._record.is_done:
             done = f"{self._settings.system.name} is recovered already, in {self._into}. Nothing was changed."
             self._output.report({"into": self._into}, escape(done), "For its state:  threefold status")
-        elif has_database and not self._given.dry_run:
+        elif self._given.dry_run:
+            self._agree()
+        else:
             self._server = execute(self._read_server(), self._output)
             self._recover(marker)
-        elif self._agree():
-            self._recover(Marker())
+
+    def _has_database(self, marker: Marker) -> bool:
+        """Decide whether an earlier run has completed the database that is wanted now."""
+        given = self._given
+        is_ours = bool(marker.finished) and self._record.into == self._into and not given.reuse
+        is_wanted = self._record.target == self._target and given.snapshot in {None, marker.snapshot}
+        return is_ours and is_wanted and has_history(self._into, given.history)
+
+    def _check_folder(self, marker: Marker) -> None:
+        """Refuse wrong options and an occupied folder before the machine is changed. Raises BadInput, Refused."""
+        given = self._given
+        if os.geteuid() != 0 and not (given.into or self._record.into):
+            raise Refused("only root can take all steps", hint="run it with sudo, or name a folder: --into DIR")
+        order_of(self._options())
+        if not (marker.is_unfinished or given.reuse):
+            check_first(self._into, None)
 
     def _agree(self) -> bool:
         """Show the plan, get the consent, and prepare the machine. Returns False after --dry-run."""
-        try:
-            if os.geteuid() != 0 and not (self._given.into or self._record.into or self._home.owns_primary):
-                raise Refused("only root can take all steps", hint="run it with sudo, or name a folder: --into DIR")
-            view = execute(self._plan(), self._output)
-            if self._given.dry_run:
-                self._output.report(view.facts() | {"dry_run": True}, *view.lines(), "Nothing was changed.")
-                return False
-            ask_consent(view)
-            self._record = replace(self._record, into=self._into, port=self._port, is_done=False)
-            self._record.save(self._folder)
-        finally:
-            if self._record.into is None:  # the folder has the master key
-                shutil.rmtree(self._folder)
+        view = execute(self._plan(), self._output)
+        if self._given.dry_run:
+            self._output.report(view.facts() | {"dry_run": True}, *view.lines(), "Nothing was changed.")
+            return False
+        ask_consent(view)
+        self._takes_over |= view.plan.is_alive
+        services = tuple(sorted({*self._record.services, *view.plan.services}))
+        self._record = replace(
+            self._record, into=self._into, port=self._port, target=self._target, services=services, is_done=False
+        )
+        self._record.save(self._folder)
         make_way(view.plan, self._settings, self._output.note)
         return True
 
@@ -226,110 +265,67 @@ class _WholeRun:
         given = self._options()
         order = order_of(given)
         order = replace(order, files=replace(order.files, merges=True), resumes_server=True)
+        services = self._record.services
+        up = self._up("--admin", self._server.superuser, "--for-recover", *["--take-over"] * self._takes_over)
         terminal = RecoveryTerminal(order, self._output)
         if not self._why_unprotected():
-            terminal = _WholeTerminal(order, self._output, self._open if self._has_services else None)
-        if earlier.files and not earlier.files.later and (services := services_of(self._record.owners)):
+            open_early = partial(up.let_people_in, services) if self._has_services else None
+            terminal = _WholeTerminal(order, self._output, open_early)
+        if services and earlier.files and not earlier.files.later:
             systemctl("stop", *services)  # a reboot has started them
         execute(self._restore(given, order, terminal, earlier), self._output)
         if not isinstance(terminal, _WholeTerminal):
             return
 
         if not self._has_services:
-            self._end(terminal.result, {}, _WAIT_FOR_UP)
-            self._become_up(self._up_arguments())
+            self._end(terminal.result, LetIn(None, _WAIT_FOR_UP))
+            up.become()
         try:
-            protection, step = terminal.opening.result() if terminal.opening else self._open(terminal.obstacle)
+            let_in = terminal.opening.result() if terminal.opening else up.let_people_in(services, terminal.obstacle)
         except ThreefoldError:
             self._output.note("\n".join(without_markup([each for each in terminal.result[1] if isinstance(each, str)])))
             raise
         replace(self._record, is_done=True).save(self._folder)
-        self._end(terminal.result, protection, step)
+        self._end(terminal.result, let_in)
 
     async def _restore(
         self, given: RecoverOptions, order: RecoveryOrder, terminal: RecoveryTerminal, earlier: Marker
     ) -> None:
         """Restore the database and the files, or only start the server if the ``earlier`` run has completed both."""
-
-        async def steps() -> None:
-            if earlier.files or earlier.target != str(order.database.target):
-                await take_recovery_steps(order, given.open("recover"), terminal)
-                return
-            async with given.open("recover") as parts:
-                await resume_server(order, parts, terminal)
-            boot = present_boot(order, self._into)
+        steps = partial(take_recovery_steps, order, given.open("recover"), terminal)
+        if earlier.finished and not earlier.files:
             superuser = self._server.superuser
-            terminal.report(RecoveryOutcome(database=earlier, boot=boot, files=FilesOutcome(), superuser=superuser))
-
+            steps = partial(
+                resume_finished, order, given.open("recover"), terminal, superuser, checks=not given.take_over
+            )
         async with serving_disks(stopped_disks(self._settings), SystemClock()):
             # The stores of a new folder have just been searched for an attack.
             await (steps() if self._read else watching_for_an_attack(steps, given, may_refuse=True))
 
-    def _open(self, obstacle: str = "") -> _Opened:
-        """Protect the database, and then start the application unless there is an ``obstacle``.
+    def _up(self, *options: str) -> UpCall:
+        return UpCall(self._folder, [*options, *["--service"] * self._has_services], self._output)
 
-        Raises ThreefoldError.
-        """
-        protection = self._run_up()
-        if obstacle:
-            return protection, f"Do not start the application yet: {escape(obstacle)}."
-        if not (services := services_of(self._record.owners)):
-            return protection, "Start the application, and look at its newest records and files."
-        try:
-            systemctl("start", *services)
-        except ThreefoldError as error:
-            return protection, f"Start the application. {escape(error.message)}"
-        return protection, f"Look at the newest records and files: {escape(together(services))} is started."
-
-    def _up_arguments(self) -> list[str]:
-        service = ["--service"] * self._has_services
-        return ["--admin", self._server.superuser, "--secrets-were-asked", *service]
-
-    def _up_command(self, arguments: Sequence[str]) -> Sequence[str]:
-        still_silent(self._folder)
-        return python_command("threefold", "up", str(self._folder), *arguments, *self._output.options, flags=["-P"])
-
-    def _run_up(self) -> Mapping[str, Any]:
-        """Run `threefold up` until the services have taken over, and return its JSON result. Raises ThreefoldError."""
-        result: dict[str, Any] = {}
-        pipe = subprocess.PIPE if self._output.as_json else None
-        with start_child(self._up_command(self._up_arguments()), stdout=pipe) as up:
-            for line in up.stdout or ():
-                record = json.loads(line)
-                kind = record.pop("type", "note")
-                if kind in {"result", "error"}:  # only this command's own ends its output
-                    result |= record
-                else:
-                    self._output.line(kind, record)
-        if up.returncode:
-            kind = Refused if up.returncode == Refused.exit_code else ThreefoldError
-            reason = f": {result['error']}" if "error" in result else ""
-            hint = result.get("hint") or "follow the hint above; the same command then continues with the protection"
-            raise kind(f"the database is recovered, but not protected{reason}", hint=hint)
-        return result
-
-    def _become_up(self, arguments: Sequence[str]) -> NoReturn:
-        """Replace this process by `threefold up`, which runs until it is stopped."""
-        sys.stdout.flush()
-        command = self._up_command(arguments)
-        os.execv(command[0], list(command))  # noqa: S606 - this interpreter
-
-    def _end(self, result: Report, protection: Mapping[str, Any], first_step: str) -> None:
+    def _end(self, result: Report, let_in: LetIn) -> None:
         """Print what is recovered and what is lost, and the user's next steps."""
         facts, lines = result
-        steps = [first_step, "Point the application's host name at this machine.", _OLD_SERVER]
+        steps = [let_in.next_step, "Point the application's host name at this machine.", _OLD_SERVER]
         all_steps = [*facts.get("next_steps", ()), *without_markup(steps)]
-        facts = {**facts, "folder": self._folder, "protection": protection or None, "next_steps": all_steps}
+        facts = {**facts, "folder": self._folder, "protection": let_in.protection, "next_steps": all_steps}
         self._output.report(facts, *lines, "", "[bold]Next:[/]", *(f"- {each}" for each in steps))
 
     def _recover_own_database(self) -> None:
         """Let `threefold up` recover a database that it runs itself: that of the included CRM, or of a desk."""
         home = self._home
+        if self._given.to != "latest" or any(getattr(self._given, name) for name in _NOT_FOR_OWN_DATABASE):
+            raise BadInput(
+                "`threefold up` runs this system's database, and recovers only its newest state, in its own folder",
+                hint="omit the options; or get the settings alone: threefold init DIR --recovery-file FILE",
+            )
         if (self._record.into is None or self._given.dry_run) and not self._agree():
             return
         lost = [each.name for each in home.local_stores if not home.has_storage(each.name)]
         new_stores = [word for name in lost for word in ("--new-store", name)]
-        self._become_up(["--recover", *new_stores, *["--service"] * self._has_services])
+        self._up("--recover", *new_stores).become()
 
 
 class _WholeTerminal(RecoveryTerminal):
@@ -338,11 +334,11 @@ class _WholeTerminal(RecoveryTerminal):
     With --files-later, it calls ``open_early`` while the large sets are restored.
     """
 
-    def __init__(self, order: RecoveryOrder, output: Output, open_early: Callable[[], _Opened] | None) -> None:
+    def __init__(self, order: RecoveryOrder, output: Output, open_early: Callable[[], LetIn] | None) -> None:
         super().__init__(order, output)
         self.result: Report = ({}, [])
         self.obstacle = ""  # why the application cannot start
-        self.opening: Future[_Opened] | None = None
+        self.opening: Future[LetIn] | None = None
         self._open_early = open_early
 
     def announce(self, outcome: RecoveryOutcome) -> None:
@@ -351,7 +347,7 @@ class _WholeTerminal(RecoveryTerminal):
             super().announce(outcome)
             return
 
-        def let_people_in() -> _Opened:
+        def let_people_in() -> LetIn:
             opened = open_early()
             self._is_protected = True
             RecoveryTerminal.announce(self, outcome)

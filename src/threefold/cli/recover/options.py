@@ -21,9 +21,9 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
     once. It then installs PostgreSQL, recovers the database and the files, protects them again, and starts the
     services. A file *.recovery in the current folder is found without its name.
 
-    [bold]With settings and --into[/], it only restores the database and the files.
+    [bold]With settings and --into[/], it only restores the database and the files, and changes nothing in the stores.
 
-    Needs two of the three stores, or one with --from. Nothing in the stores is changed. To continue an interrupted
+    Needs two of the three stores, or one with --from. To continue an interrupted
     recovery, run the same command again. Exit code 1 if the database is recovered, but not all files.
 
     While the protected server still works, the result is an isolated copy: its logical subscriptions, scheduled jobs
@@ -60,6 +60,14 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
     ] = None
     yes: Annotated[
         bool, typer.Option("--yes", help="Agree to the plan without a question.", rich_help_panel=_WITH_FILE)
+    ] = False
+    take_over: Annotated[
+        bool,
+        typer.Option(
+            "--take-over",
+            help="Replace production even if it is alive. Its newer changes are not brought here.",
+            rich_help_panel=_WITH_FILE,
+        ),
     ] = False
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show the plan, and change nothing.", rich_help_panel=_WITH_FILE)

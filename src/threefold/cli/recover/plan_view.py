@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from rich.markup import escape
 
@@ -16,9 +16,12 @@ from threefold.cli.shared.terminal_format import moment
 from threefold.features.drill.stored_estimate import StoredEstimate
 from threefold.host.recovering.machine_plan import MachinePlan
 from threefold.kernel.errors import Refused
+from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.output.words import together
 from threefold.recover.sheet.printed import file_sets
 from threefold.settings.sections.sections import Settings
+
+_TAKE_OVER: Final = "Type 'take over' to replace production, or press Enter to leave it"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -100,8 +103,8 @@ class PlanView:
             )
         if plan.is_alive:
             yield (
-                "Production is alive: the old server still saves. What it saves from now on would be missing here. "
-                "Switch it off first. If you go on, you are asked again before this database takes over."
+                "Production is alive: the old server still saves, so switch it off first. If this machine takes over "
+                "all the same, the old server stops confirming commits, and its newer changes are not brought here."
             )
         else:
             yield "The old server has to stay off, or cut off from its users."
@@ -110,7 +113,7 @@ class PlanView:
 def ask_consent(view: PlanView) -> None:
     """Show the plan, and return if the user agrees. Raises Refused.
 
-    --yes agrees only to a plan that harms no other database.
+    --yes agrees only to a plan that harms no other database. To replace a living production takes more than a yes.
     """
     given, plan = view.given, view.plan
     if given.output.as_json:
@@ -120,12 +123,15 @@ def ask_consent(view: PlanView) -> None:
     dialogue = dialogue_of_process()
     asks = dialogue.interactive and not (given.yes or given.as_json)
     in_use = next((each for each in plan.clusters if not each.is_empty), None)
-    if plan.is_alive and (in_use or not asks):
+    is_here = plan.leader is not None and plan.leader.machine == this_machine()
+    if plan.is_alive and not given.take_over and (is_here or not asks or dialogue.ask(_TAKE_OVER) != "take over"):
         raise Refused(
             "production is alive; nothing was changed",
-            hint="switch the old server off, and repeat this command. To rehearse instead: "
+            hint="switch the old server off, and repeat this command; or add --take-over. To rehearse instead: "
             "threefold drill run --recovery-file FILE",
         )
+    if plan.is_alive and asks and not given.take_over:
+        return
     if in_use and not asks:
         raise Refused(
             f"{in_use} has port {view.port}, and has data; nothing was changed",

@@ -22,7 +22,7 @@ from threefold.kernel.installation import in_image, systemd_runs
 from threefold.recover.folder.lasting_place import temporary_parent
 
 _FOLDER: Final = "dr"  # as on the sheet, and in the manual
-_OF_THE_WHOLE: Final = ("folder", "store", "yes", "dry_run")
+_OF_THE_WHOLE: Final = ("folder", "store", "yes", "dry_run", "take_over")
 _OF_THE_STEP: Final = ("datadir", "only", "isolated", "for_other_machine")
 
 
@@ -60,7 +60,8 @@ def _file_here(given: RecoverOptions) -> Path | None:
     """Find the recovery file in the current folder, unless there are settings to use. Raises BadInput for several."""
     record = WholeRecovery.of(given.config.parent)
     has_no_settings = given.config == CONFIG and not os.path.lexists(CONFIG)
-    if not (has_no_settings or (record and record.into is None)):
+    is_the_step = given.into or given.start or given.production or _first_given(given, _OF_THE_STEP)
+    if is_the_step or not (has_no_settings or (record and record.into is None)):
         return None
     files = sorted(Path().glob(f"*{local_files.RECOVERY_SUFFIX}"))
     if len(files) > 1:

@@ -101,9 +101,8 @@ def _fetching(files: Sequence[Path]) -> list[str]:
         copy = shlex.join(["sudo", "install", "-o", user, "-m", "600", *paths])
         lines += ["  # here:", f"  {copy} ~{user}"]
         paths = [each.name for each in files]
-    sources = [f"{user}@{socket.gethostname()}:{each}" for each in paths]
     lines += ["  # on your own computer, with the address by which you log in here:"]
-    lines += [f"  {shlex.join(['scp', *sources, '.'])}"]
+    lines += [f"  scp {shlex.quote(f'{user}@{socket.gethostname()}:{each}')} ." for each in paths]
     return list(map(escape, lines))
 
 

@@ -156,6 +156,7 @@ def _request(home: Home, given: UpOptions) -> UpRequest:
         stores_only=given.stores_only,
         take_over=given.take_over,
         recover=given.recover,
+        must_protect=given.for_recover,
         stops_on_failure=given.stop_on_failure or not is_attended,
     )
 

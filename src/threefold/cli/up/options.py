@@ -107,5 +107,6 @@ class UpOptions(Options, work="run:up"):
             metavar="STORE",
         ),
     ] = None
-    secrets_were_asked: Annotated[bool, typer.Option("--secrets-were-asked", hidden=True)] = False  # by `recover`
+    # `threefold recover FILE` has asked for the secrets, and lets people in once commits wait.
+    for_recover: Annotated[bool, typer.Option("--for-recover", hidden=True)] = False
     verbose: Verbose = False

@@ -154,7 +154,7 @@ def with_missing_secrets(home: Home, given: UpOptions) -> Home:
     A plain later `up` asks nothing, and tests no lost store: commits may be waiting for it, also on a terminal that no
     person reads.
     """
-    if given.secrets_were_asked:
+    if given.for_recover:
         return home
     if given.stores_only or up_is_service() or not _may_lack_secrets(home):
         _warn_of_stores(home, given)

@@ -39,13 +39,16 @@ _LONG_SILENT: Final = timedelta(minutes=2)  # a living leader has reported since
 class WholeRecovery:
     """What a folder remembers of the `threefold recover FILE` that has made it.
 
-    ``owners`` names the users of the application's files. ``into`` and ``port`` are set once the plan is agreed.
+    ``owners`` names the users of the application's files. The other fields are set once the plan is agreed;
+    ``services`` are the application's.
     """
 
     system: str
     owners: tuple[str, ...] = ()
     into: Path | None = None
     port: int = 0
+    target: str = ""
+    services: tuple[str, ...] = ()
     is_done: bool = False
 
     @classmethod
@@ -95,7 +98,7 @@ async def plan_machine(parts: Components, owners: Sequence[str], into: Path, por
         is_alive=is_alive,
         packages=missing_packages(parts.settings, server) if can_install() else (),
         clusters=[each for each in on_port if each.runs or each.starts_at_boot],
-        services=services_of(owners),
+        services=_services_of(owners),
         missing_users=[name for name in owners if not _exists(name)],
     )
 
@@ -120,7 +123,7 @@ def _exists(user: str) -> bool:
     return False
 
 
-def services_of(owners: Sequence[str]) -> list[str]:
+def _services_of(owners: Sequence[str]) -> list[str]:
     """List the application's services: those that run or start at boot, as a user who owns its files."""
     users = set(owners) - {"postgres"}
     if not (users and systemd_runs()):

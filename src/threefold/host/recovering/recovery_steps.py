@@ -208,14 +208,32 @@ async def _continue_files(
             with disk_errors(folder):
                 continuation = await check_continuation(order, parts, dialogue.warn)
             if order.resumes_server and not continuation.problem:
-                await resume_server(order, parts, dialogue)
+                await _resume_server(order, parts, dialogue)
             files = await _restore_remaining(order, parts, continuation, dialogue)
     files.raise_failure()
     if continuation.problem:
         raise continuation.problem
 
 
-async def resume_server(order: RecoveryOrder, parts: Components, dialogue: RecoveryDialogue) -> None:
+async def resume_finished(
+    order: RecoveryOrder,
+    opening: AbstractAsyncContextManager[Components],
+    dialogue: RecoveryDialogue,
+    superuser: str,
+    *,
+    checks: bool,
+) -> None:
+    """Let the server of a finished recovery work, and report it. With ``checks``, raise Refused if it is outdated."""
+    folder = order.folder.absolute()
+    async with opening as parts:
+        if checks and (problem := (await check_continuation(order, parts, lambda _: None)).problem):
+            raise problem
+        await _resume_server(order, parts, dialogue)
+    boot = present_boot(order, folder)
+    dialogue.report(RecoveryOutcome(database=read_marker(folder), boot=boot, files=FilesOutcome(), superuser=superuser))
+
+
+async def _resume_server(order: RecoveryOrder, parts: Components, dialogue: RecoveryDialogue) -> None:
     """Take the steps between the database and its files again, because an earlier run may have ended before them."""
     with dialogue.progress() as progress:
         await run_earlier_server(order, parts, progress.note)

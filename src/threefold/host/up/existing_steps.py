@@ -417,6 +417,8 @@ class ExistingPrimarySteps:
                 schedule.done("snapshot")
         except ThreefoldError as error:
             SetUpMark(self._home.folder, self._clock).remove()
+            if self._request.must_protect and not await self.primary.waits_for_us():
+                raise
             if schedule:
                 schedule.failed("snapshot", error)
             else:
@@ -439,6 +441,8 @@ class ExistingPrimarySteps:
                 await self._administrator.make_commits_wait(self.primary, standbys, agents, sync=sync)
                 changes = {}
         except ThreefoldError as error:
+            if self._request.must_protect and not commits.awaited:
+                raise
             self._reports.warn(with_hint(error))
         limit = await self._limit_slots() if manager is None else None
         self._administrator = None

@@ -39,6 +39,7 @@ from threefold.protect.guard.guard_wiring import guard_files
 from threefold.recover.sheet.recovery_sheet import facts_of_primary, refresh_sheet
 from threefold.settings.home import Home
 from threefold.settings.no_credentials import lacks_credentials
+from threefold.settings.silent_stores import silent_stores
 
 _SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
 _DEGRADED_MEASUREMENTS: Final = 3
@@ -54,6 +55,7 @@ class UpRequest:
     stores_only: bool = False
     take_over: bool = False  # make the database production, even if it is a copy or was replaced
     recover: bool = False  # recover the folder's own database if it is lost
+    must_protect: bool = False  # end with an error, instead of a warning, if no snapshot leads here or no commit waits
     stops_on_failure: bool = False  # end when the folder's own PostgreSQL, the DRaaS server or the CRM ends
 
 
@@ -231,7 +233,8 @@ async def measure(home: Home, features: HealthFeatures, *, settle: bool) -> Syst
     deadline = clock.monotonic() + _SETTLE_S
     protected = 0
     lacks_store = any(lacks_credentials(home.settings, store) for store in home.settings.store)
-    enough = 1 if lacks_store else _DEGRADED_MEASUREMENTS  # without a store's key, the state stays degraded
+    stays_degraded = lacks_store or silent_stores(home.folder, clock)
+    enough = 1 if stays_degraded else _DEGRADED_MEASUREMENTS
     while True:
         async with open_unchecked(home.settings) as parts:
             status = await read_status(parts, features, used_s=0)

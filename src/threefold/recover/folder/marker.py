@@ -105,6 +105,7 @@ class Marker(_Record):
     target: str = ""
     timeline: int = 0
     wal_end: str = ""
+    moment: Mapping[str, Any] | None = None  # as in `PendingFiles`; it stays when the files are complete
     history: SavedHistory | None = None
     isolated: bool = False  # the server is a copy, and no successor of the protected one
     replay_end: Lsn | None = None  # a commit from here on is the recovered server's own

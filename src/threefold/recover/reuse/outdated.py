@@ -20,8 +20,9 @@ from threefold.storage.files.choice import Moment, parse_moment
 
 
 def recovered_moment(data_dir: Path) -> Moment:
-    """Read the moment of a recovery whose files are unfinished from its folder's marker."""
-    return parse_moment(read_marker(data_dir).required_files().moment)
+    """Read the moment of a recovery from its folder's marker. An earlier release has kept it only for the files."""
+    marker = read_marker(data_dir)
+    return parse_moment(marker.moment or marker.required_files().moment)
 
 
 async def has_gone_on(log: OpenLog, moment: Moment) -> bool:
