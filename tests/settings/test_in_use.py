@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import hmac
 from pathlib import Path
 
-from tests.support.sites.settings_text import load_good
+from tests.support.sites.settings_text import load_good, store_sections
 from threefold.kernel.crypto.keys import Keyring
-from threefold.settings.in_use import FOLDER, fingerprints
+from threefold.settings.in_use import FOLDER, changed_parts, fingerprints
 
 # Computed by commit e87582db5, before the classes of the sections were renamed.
 _EARLIER = {
@@ -31,3 +32,14 @@ def test_unchanged_settings_have_the_digests_of_the_earlier_release(tmp_path: Pa
     found = fingerprints("protect", settings, keyring) | fingerprints("watch", settings, keyring)
     del found[FOLDER]
     assert found == _EARLIER
+
+
+def test_an_earlier_release_has_the_digest_of_a_host_key_as_it_is_written(tmp_path: Path) -> None:
+    host_key = f"ssh-ed25519 SHA256:{'a' * 43}"
+    nas = f'[[store]]\nname = "S3"\nurl = "sftp://a@nas/dr"\nhost_key = "{host_key}"\npassword = "env:P"\n'
+    settings, keyring = load_good(tmp_path, stores=store_sections(("a", "b")) + nas), Keyring(bytes(range(32)))
+    present = fingerprints("protect", settings, keyring)
+    key = keyring.subkey("settings in use", keyring.founding)
+    earlier = {name: present[name] for name in _EARLIER.keys() & present.keys()}
+    earlier["store S3"] = hmac.digest(key, repr(settings.store[2]).encode(), "sha256")[:6].hex()
+    assert changed_parts(earlier, present) == []

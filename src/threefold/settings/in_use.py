@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hmac
+from collections.abc import Mapping
 from typing import Final
 
 from threefold.kernel.crypto.keys import Keyring
@@ -11,6 +12,7 @@ from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 FOLDER: Final = "folder"
+_NORMALISED: Final = ", normalised"
 # The sections of each role, besides [system] and the stores. A role that is absent follows the file by itself.
 _SECTIONS: Final = {
     "protect": ("recovery", "failover", "snapshot", "locks", "alerts", "catch_up", "source"),
@@ -24,13 +26,22 @@ def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, s
     if role not in _SECTIONS:
         return {}
     used = {f"[{name}]": repr(getattr(settings, name)) for name in _SECTIONS[role]}
-    used |= {f"store {each.name}": repr(comparable(each, "replaces")) for each in settings.store}
+    # Earlier releases compare the table as it is written.
+    used |= {f"store {each.name}": repr(each.model_copy(update={"replaces": None})) for each in settings.store}
+    with_host_key = (each for each in settings.store if each.host_key)
+    used |= {f"store {each.name}{_NORMALISED}": repr(comparable(each, "replaces")) for each in with_host_key}
     used["[alerts]"] += settings.alerts.phone or ""  # not in the repr, so the digests of earlier releases stay equal
     used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
     used["the master key"] = f"{keyring.key_id} {keyring.newest}"
     used[FOLDER] = str(settings.folder)
     key = keyring.subkey("settings in use", keyring.founding)
     return {name: hmac.digest(key, text.encode(errors="replace"), "sha256")[:6].hex() for name, text in used.items()}
+
+
+def changed_parts(used: Mapping[str, str], present: Mapping[str, str]) -> list[str]:
+    """Name the parts in which two results of `fingerprints` differ. Another notation of a host key is no change."""
+    equal = {name.removesuffix(_NORMALISED) for name, digest in present.items() if used.get(name) == digest}
+    return [name for name in present if name not in equal and name != FOLDER and not name.endswith(_NORMALISED)]
 
 
 def comparable(store: Store, *ignored: str) -> Store:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -34,11 +35,11 @@ from threefold.recover.sheet.printed import changes, essentials_of
 from threefold.recover.sheet.recovery_file import _of_store
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import Home
-from threefold.settings.in_use import fingerprints
+from threefold.settings.in_use import changed_parts, fingerprints
 from threefold.settings.opened_stores import store_configs
 from threefold.settings.replacement_mark import request_replacement
 from threefold.settings.sections.sections import Settings, load
-from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 
 STORES = """
 # my stores
@@ -68,9 +69,9 @@ FINGERPRINT = f"SHA256:{'a+' * 21}a"
 @pytest.mark.parametrize("keeps_old", [True, False])
 def test_comments_and_the_secrets_of_others_stay(tmp_path: Path, keeps_old: bool) -> None:
     first, config = load_good(tmp_path, stores=STORES), tmp_path / "threefold.toml"
-    for name in ("shared.key", "S1.secret", "cellar", "S2.passphrase", "S2.pem"):
+    for name in ("shared.key", "S1.secret", "cellar", "S2.secret", "S2.passphrase", "S2.pem"):
         store_secret(config, f"secrets/{name}", "secret")
-    (tmp_path / "other.toml").write_text('ca_file = "secrets/S2.pem"')
+    (tmp_path / "other.toml").write_text('key_passphrase = "file:secrets/S2.passphrase"')
     for url in ("s3://mistaken", "s3://four"):
         change_settings(config, with_successor(config, load(config), NEW | {"url": url}, keeps_old=keeps_old), {})
     during = load(config)
@@ -86,7 +87,12 @@ def test_comments_and_the_secrets_of_others_stay(tmp_path: Path, keeps_old: bool
     assert all(
         each in config.read_text() for each in ("my stores", "the first", "cellar\n", "until May", "#off [desk]")
     )
-    assert sorted(each.name for each in (tmp_path / "secrets").iterdir()) == ["S1.secret", "S2.pem", "shared.key"]
+    assert sorted(each.name for each in (tmp_path / "secrets").iterdir()) == [
+        "S1.secret",
+        "S2.passphrase",
+        "S2.pem",
+        "shared.key",
+    ]
     assert store_configs(during), "a process that has not reloaded yet can still open its stores"
 
 
@@ -126,10 +132,36 @@ async def test_a_host_key_in_another_notation_has_not_changed(tmp_path: Path) ->
         files = (_of_store(StoreEntry({"name": "S3", "host_key": each})) for each in (stored, given))
         assert changes(*sheets) == ([] if is_same else ["the host key of S3"])
         assert (next(files) == next(files)) is is_same
-        assert (fingerprints("protect", before, keyring) == fingerprints("protect", now, keyring)) is is_same
+        digests = (fingerprints("protect", each, keyring) for each in (before, now))
+        assert changed_parts(*digests) == ([] if is_same else ["store S3"])
         assert (store_reload.tables_in_use(before, ["S3"]) == store_reload.tables_in_use(now, ["S3"])) is is_same
         member = Member({"name": "S3", "host_key": stored}, SimpleNamespace(store=now.store[2]))
         assert _host_key(member) == (stored if is_same else given)
+
+
+@pytest.mark.parametrize("joins_at", ["the test", "the reload"])
+async def test_an_earlier_successor_that_joins_meanwhile_keeps_its_table_and_key(
+    tmp_path: Path, monkeypatch, joins_at
+) -> None:
+    first, config = load_good(tmp_path), tmp_path / "threefold.toml"
+    table = NEW | {"access_key_id": "file:secrets/S4.key", "secret_access_key": "file:secrets/S4.secret"}
+    change_settings(
+        config, with_successor(config, first, table, keeps_old=True), {"secrets/S4.key": "a", "secrets/S4.secret": "b"}
+    )
+    before, settings = config.read_text(), load(config)
+    for name in ("S5_KEY", "S5_SECRET"):
+        monkeypatch.setenv(name, "another")
+    joined = Membership(2, ("S1", "S3", "S4"), "S2", "S4")
+    memberships = [INITIAL_MEMBERSHIP, joined if joins_at == "the test" else INITIAL_MEMBERSHIP, joined]
+    monkeypatch.setattr(ReplaceOptions, "open", lambda *_, **__: nullcontext())
+    monkeypatch.setattr(_Replacement, "_membership", AsyncMock(side_effect=memberships))
+    monkeypatch.setattr(_Replacement, "_test", AsyncMock())
+    monkeypatch.setattr(_Replacement, "_complete", AsyncMock(side_effect=Refused("S4 is not in these settings")))
+
+    new = read_new_store(settings, "S2", "S5", "s3://five?region=eu-west-1", Dialogue())
+    with pytest.raises(Refused, match="S4 has already taken the place of S2"):
+        await _Replacement(ReplaceOptions(config=config, store="S2", settings=settings), "")._begin(new)
+    assert (config.read_text(), (tmp_path / "secrets/S4.secret").read_text()) == (before, "b\n")
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")

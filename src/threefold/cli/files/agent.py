@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from threefold.cli.files.options import FilesRunOptions
@@ -30,8 +31,10 @@ from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts, read_membership, site_of
 from threefold.protect.files.storing.files_agent import Agent
 from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
+from threefold.protect.files.wiring.files_secrets import withheld
 from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import STARTED_AFTER_S
+from threefold.settings.file_paths import path_at
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.replacement_mark import mark_file
@@ -120,7 +123,12 @@ async def _work(agent: Agent, parts: Components) -> None:
 def _used(settings: Settings, parts: Components) -> object:
     """Return what the agent of ``parts`` would use of these settings."""
     voters = parts.membership.stores or [each.name for each in settings.store if not each.replaces]
-    return [getattr(settings, name) for name in _USED_SECTIONS], tables_in_use(settings, voters)
+    folders = [each for each in settings.files if not each.is_bucket]
+    # The key of a store that does not vote yet can lie in a set too.
+    secrets = [
+        withheld(settings, each, Path(path_at(settings, site, each))) for each in folders for site in settings.sites()
+    ]
+    return [getattr(settings, name) for name in _USED_SECTIONS], tables_in_use(settings, voters), secrets
 
 
 async def _keys(parts: Components) -> None:
@@ -164,6 +172,12 @@ def run_agent(given: FilesRunOptions) -> None:
 async def _run(given: FilesRunOptions, standby: str, agent: Callable[[Components], Agent]) -> None:
     stopped, settings = False, given.settings
     asyncio.get_running_loop().call_later(STARTED_AFTER_S, start_marks(settings).forget_failure, standby)
-    async with LastAlert(settings, standby, lambda: stopped, site_of(settings, given.site).dsn if given.site else None):
-        await until_signal(run_reopening(given, agent), hangup=True)
+    last = LastAlert(settings, standby, lambda: stopped, site_of(settings, given.site).dsn if given.site else None)
+
+    def start(parts: Components) -> Agent:
+        last.use(parts.settings)
+        return agent(parts)
+
+    async with last:
+        await until_signal(run_reopening(given, start), hangup=True)
         stopped = True

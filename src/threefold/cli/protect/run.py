@@ -227,6 +227,7 @@ async def _protect(
                 if reloaded is None:
                     break
                 found = reloaded
+                last.use(found)
                 # The election finds this process's own beacon at once. Another server may have taken over meanwhile.
                 take_over = take_over and not feed.has_led
             except StoreReplacedError as moved:

@@ -72,10 +72,14 @@ def _complete_key(given: ReplaceOptions) -> None:
 
 
 def stage(named: ConfiguredStores, membership: Membership) -> str:
-    """The stage of the replacement: ``filling``, ``joint``, ``replaced`` or ``abandoned``."""
+    """The stage of the replacement: ``filling``, ``joint``, ``replaced`` or ``abandoned``.
+
+    Raises Refused if the settings lack a store of the membership.
+    """
+    voters = named.voters(membership)
     if membership.is_joint:
         return "joint"
-    if named.joining in named.voters(membership):
+    if named.joining in voters:
         return "replaced"
     return "abandoned" if membership.leaving == named.joining else "filling"
 
@@ -122,6 +126,26 @@ def finishing_command(settings: Settings) -> str:
     return replace_command(new.replaces or "", str(new.folder or new.url))
 
 
+class LeaderPulse:
+    """Tells a waiting command for how long the leader's beacon has not changed."""
+
+    def __init__(self, parts: Components) -> None:
+        self._parts = parts
+        self._beat = (0, 0)
+        self._changed_at = parts.clock.monotonic()
+
+    async def read(self) -> LeaderStatus | None:
+        parts = self._parts
+        leader = await current_leader(parts.all_stores, parts.keyring, parts.clock)
+        if leader is not None and (leader.epoch, leader.beat) != self._beat:
+            self._beat, self._changed_at = (leader.epoch, leader.beat), parts.clock.monotonic()
+        return leader
+
+    @property
+    def silent_s(self) -> float:
+        return self._parts.clock.monotonic() - self._changed_at
+
+
 @dataclass(slots=True)
 class _ReplacementMonitor:
     """Polls the stores and shows the progress until the new three stores vote and the new one is complete."""
@@ -136,7 +160,7 @@ class _ReplacementMonitor:
 
     async def wait(self) -> Membership:
         """Return the new membership. Raises Refused if the replacement was abandoned."""
-        parts, polls, last_beat, beat_changed = self.parts, 0, (0, 0), self.parts.clock.monotonic()
+        parts, polls, pulse = self.parts, 0, LeaderPulse(self.parts)
         while True:
             membership = await _announced_membership(parts)
             reached = stage(self.named, membership)
@@ -145,18 +169,15 @@ class _ReplacementMonitor:
                     f"replacing {self.named.leaving} by {self.named.joining} was abandoned",
                     hint=f"remove {self.named.joining} from the settings; another attempt needs an empty bucket",
                 )
-            leader = await current_leader(parts.all_stores, parts.keyring, parts.clock)
-            now = parts.clock.monotonic()
-            if leader is not None and (leader.epoch, leader.beat) != last_beat:
-                last_beat, beat_changed = (leader.epoch, leader.beat), now
+            leader = await pulse.read()
             line = next((each for each in leader.stores if each.name == self.named.joining), None) if leader else None
             if reached == "replaced" and line is not None and line.state == "voting":
                 return membership
-            if now - beat_changed > SILENCE_S:
+            if pulse.silent_s > SILENCE_S:
                 self._note_once("waiting: Threefold is not running. It makes the replacement when it is started")
             elif leader is not None and line is not None:
                 self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name} {line.reason}")
-            elif leader is not None and now - beat_changed > 1 and polls > _POLLS_PER_COUNT:
+            elif leader is not None and pulse.silent_s > 1 and polls > _POLLS_PER_COUNT:
                 self._note_once(
                     f"the DRaaS server runs with older settings: {deployment_of(parts.settings).restart_advice()}"
                 )

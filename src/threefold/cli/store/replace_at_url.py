@@ -27,7 +27,13 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.keep_safe import renew_sheet_and_file
 from threefold.cli.store import served_store
 from threefold.cli.store.options import ReplaceOptions
-from threefold.cli.store.replace import finishing_command, replace_as_configured, stored_bytes, until_replaced
+from threefold.cli.store.replace import (
+    LeaderPulse,
+    finishing_command,
+    replace_as_configured,
+    stored_bytes,
+    until_replaced,
+)
 from threefold.health.checks.site_stores import site_finding
 from threefold.host.init.for_database.sftp import names_sftp
 from threefold.host.init.new_store import NewStore, is_address_of, next_name, read_new_store
@@ -42,10 +48,13 @@ from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
 from threefold.kernel.disk.atomic_file import Owner, owner_of
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.words import duration, size, together
+from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, membership_in_log
+from threefold.protect.reports.leader_beacon import SILENCE_S
+from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.home import Home
 from threefold.settings.no_credentials import how_to_give, lacks_credentials, replace_command
 from threefold.settings.opened_stores import config_of, config_without_login, named_stores, open_configured
@@ -113,7 +122,7 @@ class _Replacement:
             execute(self._complete(known.name), self._output)
             return
         served_store.refuse_unless_possible(self._home, is_folder=is_folder)
-        name = named.joining or next_name(named.stores)
+        name = next_name(named.stores)
         new = read_new_store(self._settings, self._old, name, self._url, dialogue_of_process())
         execute(self._begin(new), self._output)
 
@@ -127,10 +136,10 @@ class _Replacement:
 
     async def _begin(self, new: NewStore) -> None:
         """Test the new store, add it to the settings, and complete the replacement."""
-        self._open_without(self._old, named_stores(self._settings).joining)
+        earlier = named_stores(self._settings).joining  # a successor at another address, which may still be filled
+        self._open_without(self._old, earlier)
         async with self._given.open("look", two_suffice=True) as parts:
-            now = await self._membership(parts)
-            name = self._name_for(new, now)
+            name = self._name_for(await self._membership(parts))
             is_in_place = self._has_old_address(new)
             if is_in_place and await self._old_login_works(new):
                 await self._refill(parts)
@@ -138,18 +147,37 @@ class _Replacement:
             table, secrets = new.written(self._config, self._settings, name, self._old)
             text = with_successor(self._config, self._settings, table, keeps_old=not is_in_place)
             self._check_settings(load_tables(self._config, parse_toml(text, str(self._config))), new)
-            if not new.store.is_served_here:
-                await self._test(parts, changed(new.config(self._settings), name=name), is_in_place=is_in_place)
+            is_tested = not new.store.is_served_here and await self._test(
+                parts, changed(new.config(self._settings), name=name), is_in_place=is_in_place
+            )
             if self._given.dry_run:
-                await self._report_dry_run(parts, name)
+                await self._report_dry_run(parts, name, is_tested=is_tested)
                 return
+            if earlier and self._name_for(await self._membership(parts)) != name:  # the test has taken seconds
+                raise self._too_late(earlier)
+        before = text_file.read_text(self._config)
         for path, secret in secrets.items():
             store_secret(self._config, path, secret, self._owner())
         request_replacement(self._settings, name)  # first, so that a killed command leaves nothing half begun
         change_settings(self._config, text, {})
         self._settings = load(self._config)
         self._output.note(f"{name} is in the settings. If this command is interrupted, run it again.")
-        await self._complete(name)
+        try:
+            await self._complete(name)
+        except Refused:
+            if earlier not in {"", name}:
+                await self._undo_if_joined(earlier, name, before)
+            raise
+
+    async def _undo_if_joined(self, earlier: str, name: str, text: str) -> None:
+        """Restore the settings' ``text`` if the ``earlier`` successor has joined before the reload. Raises Refused."""
+        self._open_without(self._old, name)
+        async with self._given.open("look", two_suffice=True) as parts:
+            if (await self._membership(parts)).joining != earlier:
+                return
+        change_settings(self._config, text, {})
+        self._settings = load(self._config)
+        raise self._too_late(earlier)
 
     async def _membership(self, parts: Components) -> Membership:
         """Read the membership from the two stores that stay. Raises Unavailable unless both answer."""
@@ -159,17 +187,24 @@ class _Replacement:
             both = together(list(parts.stores))
             raise Unavailable(f"replacing {self._old} needs {both}: {error.message}", hint=error.hint) from None
 
-    def _name_for(self, new: NewStore, now: Membership) -> str:
-        """Choose the new store's name. An unfinished successor keeps its own. Raises Refused if it is too late."""
-        name = new.store.name
-        if now.is_joint and now.joining == name:
-            return name
-        if name in now.stores:
-            raise Refused(
-                f"{name} has already replaced {self._old}",
-                hint=f"first run `{finishing_command(self._settings)}`, and then `{replace_command(name)}`",
-            )
-        return next_name([name, now.leaving]) if name == now.leaving else name
+    def _name_for(self, now: Membership) -> str:
+        """Choose the new store's name. Raises Refused if an earlier successor has become a member.
+
+        The name is a fresh one, because an earlier successor can join at any moment, and then needs its key. Only
+        during the switch does the log prescribe the name.
+        """
+        named = named_stores(self._settings)
+        if named.joining in now.stores:
+            raise self._too_late(named.joining)
+        return (
+            named.joining if now.is_joint and now.joining == named.joining else next_name([*named.stores, now.leaving])
+        )
+
+    def _too_late(self, earlier: str) -> Refused:
+        return Refused(
+            f"{earlier} has already taken the place of {self._old}",
+            hint=f"first run `{finishing_command(self._settings)}`, and then `{replace_command(earlier)}`",
+        )
 
     def _has_old_address(self, new: NewStore) -> bool:
         """Decide whether the new store is at the old one's address. Raises BadInput for that of another store."""
@@ -206,13 +241,23 @@ class _Replacement:
         if named_stores(self._settings).joining:
             raise Refused(f"this is the address of {old.name}, which is being replaced", hint="name another address")
         if self._given.dry_run:
-            await self._report_dry_run(parts, old.name)
+            self._output.report(
+                {"stage": "planned", "leaving": old.name, "joining": old.name},
+                f"{old.name} is empty, and its key still works. It would only be filled again. Nothing was changed.",
+            )
             return
         if old.kind.needs_marker:
             await declare_empty(self._settings, old.name)
         self._output.note(f"{old.name} is empty, and its key still works: waiting until the running Threefold fills it")
         async with _closing(open_configured(self._settings, config_of(self._settings, old))) as client:
+            pulse = LeaderPulse(parts)
             while not isinstance(await client.read(FORMAT), bytes):
+                await pulse.read()
+                if pulse.silent_s > SILENCE_S:
+                    raise Unavailable(
+                        f"{old.name} is not filled yet, because Threefold is not running",
+                        hint=f"start it: it then fills {old.name} by itself",
+                    )
                 await parts.clock.sleep(_POLL_S)
         self._output.report(
             {"stage": "refilled", "stores": [each.name for each in self._settings.store]},
@@ -237,8 +282,11 @@ class _Replacement:
         kind, _, master = self._settings.keys.master.partition(":")
         return owner_of(self._settings.path(Path(master))) if kind == "file" else None
 
-    async def _test(self, parts: Components, config: StoreConfig, *, is_in_place: bool) -> None:
-        """Raise Refused unless the store is empty and passes the probe. A dry run creates no folder on a server."""
+    async def _test(self, parts: Components, config: StoreConfig, *, is_in_place: bool) -> bool:
+        """Raise Refused unless the store is empty and passes the probe.
+
+        Returns whether it was probed: a dry run creates no folder on a server.
+        """
         await await_turns([config])
         async with _closing(open_store(config)) as client:
             found = await client.read(FORMAT)
@@ -248,11 +296,12 @@ class _Replacement:
                 raise Refused(f"nothing was changed, because {found.reason}", hint=found.hint or "check its address")
             if isinstance(found, Unmarked):
                 if self._given.dry_run:
-                    return
+                    return False
                 await driver_of(config.kind).declare_empty(config)
             probed = await probe(client, parts.clock)
         if fault := next((each for each in probed.findings if each.is_fault), None):
             raise Refused(f"the new store cannot be used: {probed.refusal}", hint=fault.remedy)
+        return True
 
     def _hint_for_log(self, *, is_in_place: bool) -> str:
         old = self._table(self._old)
@@ -262,12 +311,12 @@ class _Replacement:
             return f"{old.name} has kept its data, and needs only its key: {how_to_give(self._settings, old)}"
         return f"{old.name} has kept its data: correct its key or host_key in {self._config}"
 
-    async def _report_dry_run(self, parts: Components, name: str) -> None:
+    async def _report_dry_run(self, parts: Components, name: str, *, is_tested: bool) -> None:
         total, _ = await stored_bytes(parts, ConfiguredStores(tuple(parts.stores), self._old, name))
         self._output.report(
             {"stage": "planned", "leaving": self._old, "joining": name, "bytes": total, "bytes_left": total},
-            f"The new store is usable and empty. It would get {size(total)}, and replace {self._old} as {name}.",
-            "Nothing was changed.",
+            "The new store is usable and empty." if is_tested else "A dry run does not test writing to the new store.",
+            f"It would get {size(total)}, and replace {self._old} as {name}. Nothing was changed.",
         )
 
     async def _complete(self, name: str) -> None:
@@ -287,6 +336,8 @@ class _Replacement:
                 now = await self._until_replaced(parts, new)
             await served_store.stop_serving(self._home, self._old, self._output)
             finish_replacement(self._config, self._first_settings, self._old, name)
+            if (earlier := named_stores(self._first_settings).joining) not in {"", name}:
+                finish_replacement(self._config, self._first_settings, earlier, name)
             seconds = parts.clock.monotonic() - began
         self._given.settings = load(self._config)
         async with self._given.open("keys") as parts:
@@ -305,7 +356,17 @@ class _Replacement:
             if self._table(self._old) is None:  # its server would serve the new data in the same folder
                 await served_store.stop_serving(self._home, self._old, self._output)
             await served_store.start_serving(self._home, new, self._owner(), self._output)
-        return await until_replaced(parts, named_stores(parts.settings), self._output)
+        now = await until_replaced(parts, named_stores(parts.settings), self._output)
+        # During the switch, its address can have changed too late for the DRaaS server.
+        found = await parts.all_stores[new.name].read(FORMAT)
+        if isinstance(found, Unknown) and not isinstance(found, Unmarked):
+            raise Unavailable(f"{new.name} votes, but {found.reason}", hint="run this command again when it answers")
+        if not isinstance(found, bytes):
+            raise Refused(
+                f"{new.name} votes, but is empty at {new.address}: keep the data of {self._old}",
+                hint=f"{deployment_of(self._settings).restart_advice()}; then run this command again",
+            )
+        return now
 
 
 @asynccontextmanager

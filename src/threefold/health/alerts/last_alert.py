@@ -38,6 +38,10 @@ class LastAlert:
         if standby == APPLICATION_NAME:  # only the server can report its own end, and pip may replace its files
             _load_sender()
 
+    def use(self, settings: Settings) -> None:
+        """Follow a reload: the earlier settings can name a replaced store, whose key is gone."""
+        self._settings = settings
+
     def following(self, read: ReadActiveSite) -> ReadActiveSite:
         """Wrap the reader of the active site, so that the alert is about that site's primary."""
 

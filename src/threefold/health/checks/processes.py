@@ -18,7 +18,7 @@ from threefold.protect.components import primary_of
 from threefold.protect.registry.known_processes import KnownProcess
 from threefold.protect.registry.registration import pid_of, runs_here, started_at
 from threefold.settings.deployment_reader import deployment_of
-from threefold.settings.in_use import FOLDER, fingerprints
+from threefold.settings.in_use import FOLDER, changed_parts, fingerprints
 from threefold.settings.master_keys import keyring_from, opener_of_environment
 from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
@@ -112,7 +112,7 @@ class SettingsInUse:
 def _differences(
     role: str, used: Mapping[str, str], present: Mapping[str, str], settings: Settings
 ) -> Iterator[Finding]:
-    if changed := [name for name, digest in present.items() if used.get(name) != digest and name != FOLDER]:
+    if changed := changed_parts(used, present):
         verb = _COMMANDS.get(role, role)
         service = f"`threefold {verb}` on {socket.gethostname()}"
         yield Finding(

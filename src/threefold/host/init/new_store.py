@@ -34,6 +34,7 @@ from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 _FIRST_PORT: Final = 9401
+_NEW_SSH_KEY: Final = "ssh-keygen -q -t ed25519 -N '' -C threefold -f store-key"
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,10 +98,23 @@ def read_new_store(settings: Settings, old: str, name: str, text: str, dialogue:
         # A script knows the name of the old store, but not always that of the new one.
         for own, given in zip(variables_of(name), variables_of(old), strict=True):
             os.environ[own] = os.environ.get(given, "")
+    if dialogue.interactive and names_sftp(text):
+        dialogue.say(_key_advice(settings, old))
     home = Home(settings.folder, settings)
     disks = [DiskStoreChoice(each.name, home.disk(each)) for each in home.local_stores if each.name not in {old, name}]
     choice = placed(store_of(name, text, disks, settings.folder, dialogue), dialogue)
     return _remote(settings, choice) if isinstance(choice, RemoteStoreChoice) else _served(home, choice)
+
+
+def _key_advice(settings: Settings, old: str) -> str:
+    """Say where to get an SSH key: after a recovery, the only ones are in the folder of the settings."""
+    lines = ["The new server must accept an SSH key or a password. To make a key:", f"  {_NEW_SSH_KEY}"]
+    lines += ["Then add the line in store-key.pub to ~/.ssh/authorized_keys on that server."]
+    for store in settings.store:
+        if store.name != old and store.private_key and store.private_key.startswith("file:"):
+            file = settings.path(Path(store.private_key.removeprefix("file:"))).absolute()
+            lines += [f"If the server accepts the key of {store.name}, its file is", f"  {file}"]
+    return "\n".join(lines)
 
 
 def _remote(settings: Settings, choice: RemoteStoreChoice) -> NewStore:

@@ -106,17 +106,18 @@ def finish_replacement(config: Path, settings: Settings, old: str, new: str) -> 
 def _delete_secrets(config: Path, text: str, settings: Settings, name: str) -> None:
     """Delete the files in secrets/ of a store that the new ``text`` of the settings lacks. Raises BadInput.
 
-    A file stays if that text names it, or the settings of another system in the folder.
+    A file stays if that text names it, or the settings of another system in the folder. So does a ``ca_file``, which is
+    no secret: without it, the settings that still name the store could not be opened.
     """
     folder = config.resolve().parent
     tables = [each for each in settings.store if each.name == name]
-    paths = [path for each in tables for path in (each.secret, *each.references.values(), each.ca_file) if path]
-    paths += [secret_path(config, f"{name}.{ending}") for ending in (*SECRET_FILES.values(), "pem")]
+    paths = [path for each in tables for path in each.references.values()]
+    paths += [secret_path(config, f"{name}.{ending}") for ending in SECRET_FILES.values()]
     try:
         others = [
             each.read_text(errors="replace") for each in folder.glob("*.toml") if each.resolve() != config.resolve()
         ]
-        for file in (folder / str(each).removeprefix("file:") for each in paths):
+        for file in (folder / each.removeprefix("file:") for each in paths):
             is_used = any(f"{local_files.SECRETS}/{file.name}" in each for each in (text, *others))
             if file.parent == folder / local_files.SECRETS and not is_used:
                 file.unlink(missing_ok=True)

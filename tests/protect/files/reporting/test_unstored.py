@@ -73,6 +73,8 @@ async def test_no_key_of_a_store_is_stored(tmp_path: Path, folders: str, left_ou
         (tmp_path / "d[r]" / name).mkdir(exist_ok=True)
     (tmp_path / "d[r]/secrets/S1[1].key").symlink_to(tmp_path / "linked.key")
     secret, exclude = withheld(settings, files, tmp_path), all_excluded(settings, files, tmp_path)
+    new_keys = ("S4.secret", ".S4.secret.new", "shop.S12.passphrase")  # of a replacement, which the agent does not know
+    write_files(tmp_path, {f"d[r]/secrets/{name}": b"6" for name in new_keys})
     source = FolderSource(tmp_path, exclude, withheld=secret, store_keys=store_keys(settings))
     await store_folder(stores, tmp_path, source=source)
     assert set(await stored_contents(stores)) == {

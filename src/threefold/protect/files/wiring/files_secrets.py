@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -20,27 +20,45 @@ from threefold.protect.files.sources.file_source import excluding
 from threefold.settings.no_credentials import lacks_credentials
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
+from threefold.settings.sections.store_section import SECRET_FILES
 
 _KEY_OF_INIT: Final = local_files.reference(local_files.MASTER_KEY)
 _SECRET_FOLDERS: Final = (local_files.SECRETS, local_files.KEYS, local_files.STORAGE)
 _FOLDERS_OF_INIT: Final = (*_SECRET_FOLDERS, local_files.RUN, local_files.LOGS)
+# Such as S4.secret, shop.S4.secret, and the draft .S4.secret.new.
+_NEW_KEY_FILES: Final = tuple(
+    form.format(ending)
+    for ending in dict.fromkeys(SECRET_FILES.values())
+    for form in ("S[0-9]*.{}", "*.S[0-9]*.{}", ".*S[0-9]*.{}.new")
+)
 _KEYS_VALID_S: Final = 0.1
 _MIN_KEY_BYTES: Final = 16  # a shorter key can be part of any text
 
 
 def withheld(settings: Settings, files: FileSet, root: Path) -> list[str]:
     """The outermost paths below ``root``, relative to it, that have Threefold's secrets and are not excluded."""
-    own, excluded = {form for each in _own_paths(settings) for form in _forms(each)}, excluding(files.exclude)
-    tops = {Path(top): Path(os.path.realpath(root / top)) for top in ("", *files.follow)}
-    inside = {top / each.relative_to(real) for top, real in tops.items() for each in own if each.is_relative_to(real)}
-    paths = inside - {Path()}
+    excluded = excluding(files.exclude)
+    paths = _in_set(_own_paths(settings), files, root) - {Path()}
     outermost = (each for each in paths if paths.isdisjoint(each.parents))
     return sorted(str(each) for each in outermost if not excluded(bytes(each)))
 
 
 def all_excluded(settings: Settings, files: FileSet, root: Path) -> tuple[str, ...]:
-    """The set's patterns, and one for each `withheld` path."""
-    return *files.exclude, *(f"/{glob.escape(each)}" for each in withheld(settings, files, root))
+    """The set's patterns, one for each `withheld` path, and those for the keys of future stores.
+
+    `store replace` writes a key before the settings name it, and so before a running agent can know it.
+    """
+    secret = [Path("/", glob.escape(each)) for each in withheld(settings, files, root)]
+    for folder in sorted(_in_set([settings.folder.absolute() / local_files.SECRETS], files, root)):
+        secret += [Path("/", glob.escape(str(folder)), name) for name in _NEW_KEY_FILES]
+    return *files.exclude, *map(str, secret)
+
+
+def _in_set(paths: Iterable[Path], files: FileSet, root: Path) -> set[Path]:
+    """Those of the absolute ``paths`` that a scan of the set would find, relative to its ``root``."""
+    forms = {form for each in paths for form in _forms(each)}
+    tops = {Path(top): Path(os.path.realpath(root / top)) for top in ("", *files.follow)}
+    return {top / each.relative_to(real) for top, real in tops.items() for each in forms if each.is_relative_to(real)}
 
 
 def store_keys(settings: Settings) -> dict[bytes, str]:
