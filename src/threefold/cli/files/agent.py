@@ -34,7 +34,6 @@ from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
 from threefold.protect.files.wiring.files_secrets import withheld
 from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import STARTED_AFTER_S
-from threefold.settings.file_paths import path_at
 from threefold.settings.master_keys import keyring_from
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.replacement_mark import mark_file
@@ -125,9 +124,7 @@ def _used(settings: Settings, parts: Components) -> object:
     voters = parts.membership.stores or [each.name for each in settings.store if not each.replaces]
     folders = [each for each in settings.files if not each.is_bucket]
     # The key of a store that does not vote yet can lie in a set too.
-    secrets = [
-        withheld(settings, each, Path(path_at(settings, site, each))) for each in folders for site in settings.sites()
-    ]
+    secrets = [withheld(settings, each, settings.path(Path(each.path))) for each in folders]
     return [getattr(settings, name) for name in _USED_SECTIONS], tables_in_use(settings, voters), secrets
 
 
