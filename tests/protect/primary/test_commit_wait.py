@@ -9,8 +9,15 @@ from typing import Any
 import pytest
 
 from threefold.protect.leader.primary_watch import CommitLog
-from threefold.protect.primary.agent_links import AgentLags, WalSender
-from threefold.protect.primary.commit_wait import Effect, PrimaryState, commit_finding, effect_of, problems
+from threefold.protect.primary.agent_links import AgentLags, AwaitedPositions, WalSender
+from threefold.protect.primary.commit_wait import (
+    Effect,
+    PrimaryState,
+    awaited_standbys,
+    commit_finding,
+    effect_of,
+    problems,
+)
 from threefold.protect.primary.primary_facts import Override
 
 OURS = WalSender("threefold", "streaming", "quorum", ours=True)
@@ -178,6 +185,24 @@ def test_an_agent_lags_only_while_it_lacks_a_position_that_the_draas_server_conf
         for now, (ours, agent) in enumerate([(10, 10), (20, 15), (30, 25), (40, 25), (40, 25), (40, 40), (40, None)])
     ]
     assert seen == [None, 0, 0, 1, 2, None, None]
+
+
+@pytest.mark.parametrize("pause", [{"standby_names": "ANY 1 (threefold)"}, {"synchronous_commit": "local"}])
+def test_an_agents_position_counts_only_while_all_later_commits_have_waited_for_it(pause: dict[str, str]) -> None:
+    positions = AwaitedPositions()
+
+    def after(wal_end: int, flushed: int | None, **changes: str) -> int | None:
+        agents = () if flushed is None else (replace(AGENT, flushed=flushed),)
+        state = replace(WITH_FILES, senders=(OURS, *agents), **changes)
+        positions.observe(awaited_standbys(state, problems(state, sync=True), "threefold"), state.senders, wal_end)
+        return positions.confirmed.get("threefold_files")
+
+    assert after(10, 10) == 10
+    assert after(20, None) == 10  # the agent has died, and commits wait for it
+    assert after(30, None, **pause) is None
+    assert after(40, None) is None
+    assert after(50, 10) is None  # it is back, but has not reached the saves that returned without it
+    assert after(60, 40) == 40
 
 
 def test_each_change_is_logged_once() -> None:

@@ -33,9 +33,16 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.text_loader import with_text
 from threefold.protect.leader.settings_recorder import SettingsRecorder
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, PrimaryAddress
-from threefold.protect.primary.agent_links import AgentLags, AgentLink, WalSender
+from threefold.protect.primary.agent_links import AgentLags, AgentLink, AwaitedPositions, WalSender
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, recognise
-from threefold.protect.primary.commit_wait import CommitReport, Effect, PrimaryState, effect_of, problems
+from threefold.protect.primary.commit_wait import (
+    CommitReport,
+    Effect,
+    PrimaryState,
+    awaited_standbys,
+    effect_of,
+    problems,
+)
 from threefold.protect.primary.manager_advice import is_verbatim
 from threefold.protect.primary.primary_facts import STARTED_SQL, Override
 from threefold.protect.reports.leader_feed import LeaderFeed
@@ -371,6 +378,7 @@ class PrimaryWatch:
         self._system_identifier = system_identifier
         self._problems: tuple[Finding, ...] = ()
         self._lags = AgentLags()
+        self._positions = AwaitedPositions()
         self._agents: tuple[AgentLink, ...] | None = None
         self._guard: str | None = None
         self._answered_at: float | None = None
@@ -425,6 +433,8 @@ class PrimaryWatch:
         if (awaited := self._deps.feed.awaited_agents) is not None:
             state = replace(state, agents=awaited)
         found = problems(state, sync=self._sync, us=self._us, expected=self._system_identifier)
+        waited_for = awaited_standbys(state, found, self._us) if answer.wal_end else ()
+        self._positions.observe(waited_for, state.senders, answer.wal_end or 0)
         self._agents, self._guard = state.agent_links, state.guard
         self._started = answer.started
         if self._since is None or found != self._problems:
@@ -476,5 +486,5 @@ class PrimaryWatch:
             agents=self._agents,
             guard=self._guard,
             started=self._started,
-            files_confirmed=self._lags.confirmed,
+            files_confirmed=self._positions.confirmed,
         )

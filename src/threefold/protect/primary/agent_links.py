@@ -10,7 +10,7 @@ The guard connects under the same names, and reports `STAND_IN` there.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -100,12 +100,10 @@ class AgentLags:
 
     def __init__(self) -> None:
         self._behind: dict[str, tuple[int, float]] = {}  # by agent: a position that it lacks, and since when
-        self.confirmed: dict[str, int] = {}  # by agent, also one that has left: the last position that it has confirmed
 
     def observe(self, senders: Sequence[WalSender], now: float) -> dict[str, float]:
         """Take in the primary's WAL senders, and return for how many seconds each lagging files agent is behind."""
         flushed = {each.name: each.flushed for each in senders if each.flushed is not None}
-        self.confirmed = self.confirmed | {name: at for name, at in flushed.items() if name.startswith(FILES_STANDBY)}
         ours = max((each.flushed or 0 for each in senders if each.ours), default=0)
         lacking = {name: mark for name, mark in self._behind.items() if flushed.get(name, mark[0]) < mark[0]}
         self._behind = {
@@ -114,3 +112,22 @@ class AgentLags:
             if name.startswith(FILES_STANDBY) and position < ours
         }
         return {name: round(now - since, 1) for name, (_, since) in self._behind.items()}
+
+
+class AwaitedPositions:
+    """Follows, for each files agent, a position that it has confirmed, and after which each commit has waited for it.
+
+    ``confirmed`` has these positions, also of an agent that has left. A recovery concludes from them that a later
+    commit has never returned.
+    """
+
+    def __init__(self) -> None:
+        self.confirmed: dict[str, int] = {}
+        self._awaited_from: dict[str, int] = {}  # by agent: the end of the WAL when the wait was first seen
+
+    def observe(self, awaited: Collection[str], senders: Sequence[WalSender], wal_end: int) -> None:
+        """Take in one answer of the primary. ``awaited`` names the standbys without which no commit returns."""
+        since = {name: self._awaited_from.get(name, wal_end) for name in awaited if name.startswith(FILES_STANDBY)}
+        flushed = self.confirmed | {each.name: each.flushed for each in senders if each.flushed is not None}
+        self.confirmed = {name: at for name, at in flushed.items() if name in since and at >= since[name]}
+        self._awaited_from = since

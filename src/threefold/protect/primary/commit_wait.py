@@ -25,6 +25,7 @@ from threefold.protect.primary.commit_rules import (
     confirmed,
     listed_standbys,
     our_ack_is_required,
+    our_standbys,
     parse_standby_names,
 )
 from threefold.protect.primary.manager_advice import NAMES, hint, replaced_standbys, standby_names
@@ -100,7 +101,7 @@ class CommitReport:
     agents: tuple[AgentLink, ...] | None = None  # the connected files agents; None: unknown
     guard: str | None = None  # see `PrimaryState`; None: not reported
     started: str = ""  # the start of the primary's postmaster, which tells it from its clones; "": unknown
-    files_confirmed: Mapping[str, int] = field(default_factory=dict)  # see `AgentLags.confirmed`
+    files_confirmed: Mapping[str, int] = field(default_factory=dict)  # see `AwaitedPositions`
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +175,15 @@ def problems(state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, exp
 
     found = (*_settings(state, sync=sync), *_standbys(state, us))
     return (GOES_ON, *found) if state.stand_in else found
+
+
+def awaited_standbys(state: PrimaryState, found: Iterable[Finding], us: str) -> tuple[str, ...]:
+    """Return those of our standbys that each commit waits for, given the state's `problems`.
+
+    A guard that stands in does not count, because it declares its periods itself.
+    """
+    all_wait = state.stand_in or all(effect_of(each) is Effect.BLOCKED for each in found)
+    return our_standbys(state.standby_names, us) if all_wait else ()
 
 
 def guard_stands_in(found: Iterable[Finding] | None) -> bool:

@@ -131,7 +131,6 @@ def protected_server(parts: Components, *, by_stores: bool = True, follows_sourc
             may_spool=parts.settings.failover.without_quorum == "spool",
             follows_source=follows_source,
             files_confirmed=commits.files_confirmed,
-            unawaited_agents=frozenset(each.name for each in commits.agents or () if not each.awaited),
         )
 
     async def answering() -> str:

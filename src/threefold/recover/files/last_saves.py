@@ -2,6 +2,7 @@
 
 A commit can be in the log while it still waits for its file. The leader's beacon has the position that each agent had
 confirmed. An earlier commit had all its files on two stores, so only a later one can belong to an unfinished upload.
+The beacon leaves an agent out unless all later commits had to wait for it.
 """
 
 from __future__ import annotations
@@ -58,11 +59,10 @@ def last_saves(
         commits = [each for each in near if each.end > confirmed]
         if has_later and not commits:  # a long replay has deleted that WAL already
             continue
-        is_awaited = report.commits_wait and agent not in report.unawaited_agents
         found[agent] = LastSaves(
             transactions=tuple(xid for each in commits for xid in (each.xid, *each.subtransactions)),
-            awaited=is_awaited and not (doubts or report.stopped),
-            unprotected=has_open_period or agent in report.unawaited_agents,
+            awaited=report.commits_wait and not (doubts or report.stopped),
+            unprotected=has_open_period,
             has_limit=search.has_limit,
         )
     return found

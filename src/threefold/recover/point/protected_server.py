@@ -30,10 +30,7 @@ class LeaderReport:
     may_spool: bool = False  # without two stores, the leader confirms commits from its own disk
     follows_source: bool = False  # the primary is the copy of a managed database, whose commits never wait
     waits_for_line: bool = False  # the primary streams, but the log is behind it
-    files_confirmed: Mapping[str, int] = field(
-        default_factory=dict
-    )  # the last position that each files agent confirmed
-    unawaited_agents: frozenset[str] = frozenset()  # the connected files agents for which commits do not wait
+    files_confirmed: Mapping[str, int] = field(default_factory=dict)  # see `AwaitedPositions`
 
     @property
     def receives(self) -> bool:
