@@ -23,9 +23,15 @@ from threefold.health.alerts import last_alert_sender
 from threefold.health.alerts.fault_beacons import read_entries
 from threefold.health.alerts.last_alert_sender import LastAlertSender
 from threefold.health.facts.fact_table import access_of
+from threefold.host.up import leaving
+from threefold.host.up.leaving import stores_in_use
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
+from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
+from threefold.storage.quorum.announcements import put_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import Membership
 
 pytestmark = pytest.mark.slow
 _HARMFUL = re.compile(
@@ -200,3 +206,14 @@ async def test_one_command_retires_only_a_replaced_machine() -> None:
 
         (old.home / local_files.STORAGE).mkdir()  # the stores now count as those of this folder
         assert "keeps running here, because production uses S1, S2 and S3" in await _down(old, "--retire")
+
+        # S3 keeps production's last beacon after its replacement.
+        joint = Membership(1, ("S1", "S2"), "S3", "S4")
+        async with new.parts() as parts:
+            for membership, used in ((joint, ["S1", "S2", "S3"]), (joint.completed(), ["S1", "S2"])):
+                await Driver(parts.stores, parts.clock).run(put_announcement(membership, parts.keyring))
+                with patch.dict(os.environ, old.environment()):
+                    assert await stores_in_use(Home.at(old.home)) == (used, "")
+        with patch.dict(os.environ, old.environment()), patch.object(leaving, "_MEMBERSHIP_TIMEOUT_S", 0):
+            used, doubt = await stores_in_use(Home.at(old.home))
+        assert (used, bool(doubt)) == (["S1", "S2", "S3"], True)

@@ -1,6 +1,7 @@
 """`threefold down --retire`: retires a replaced machine. Each step can be repeated, and --unretire takes it back.
 
 The database is closed first, because a guard that has not learnt of the successor yet may still confirm commits.
+The folder notes the retirement before that, so that --take-over never accepts a closed database.
 """
 
 from __future__ import annotations
@@ -39,20 +40,30 @@ def retire(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     with _writing_folder(home):
         if judgement is not None:
             remember_replacement(judgement, home.settings)
+
+    def note_retirement() -> None:
+        with _writing_folder(home):
+            guard_files(home.settings).set_retired(is_retired=True)
+
     rejected: list[str] = []
     if home.owns_primary:  # its database and its CRM run only with `up`
+        note_retirement()
         lines = [f"The data stays in {escape(str(home.primary))}."]
     else:
         administrator = _administrator(given, home)
-        rejected = execute(_close(primary, administrator), output)
+        rejected = execute(_close(primary, administrator, note_retirement), output)
         lines = [f"These roles can no longer log in: {escape(', '.join(rejected))}."] if rejected else []
         lines += [f"The role {escape(administrator.name)} can still read the data, with psql or pg_dump."]
-    with _writing_folder(home):
-        guard_files(home.settings).set_retired(is_retired=True)
 
     removed: list[str] = []
     stopped: list[str] = []
-    if used := execute(stores_in_use(home), output):
+    used, doubt = execute(stores_in_use(home), output)
+    if doubt:
+        lines += [
+            f"[yellow]Threefold keeps running here, because production may use {together(used)} on this machine.[/]",
+            f"The stores do not tell: {escape(doubt)}. Correct that, then repeat this command.",
+        ]
+    elif used:
         lines += [
             f"[yellow]Threefold keeps running here, because production uses {together(used)} on this machine.[/]",
             "Replace such a store on production, then repeat this command.",
@@ -97,10 +108,10 @@ def _administrator(given: DownOptions, home: Home) -> Administrator:
     return database.administrator(given.admin or superuser_of(home.folder), home, given.output)
 
 
-async def _close(primary: ExistingPrimary, administrator: Administrator) -> list[str]:
+async def _close(primary: ExistingPrimary, administrator: Administrator, begins: Callable[[], None]) -> list[str]:
     """Close the database to its applications, and return the rejected roles."""
     postmaster = await read_postmaster(primary.dsn)
-    return await administrator.retire(primary, postmaster.started if postmaster else "")
+    return await administrator.retire(primary, postmaster.started if postmaster else "", begins)
 
 
 @contextmanager

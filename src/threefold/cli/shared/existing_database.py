@@ -14,7 +14,6 @@ from rich.markup import escape
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protect_again import protect_again
-from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.host.postgres_setup.administrator import Administrator
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary, configured_primary
 from threefold.host.up.supervised_child import accepts_connections
@@ -75,7 +74,11 @@ async def advice_if_replaced(settings: Settings) -> list[str]:
 
 async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:
     replaced = await advice_if_replaced(home.settings)
-    commands = replaced or commands_after_stop(home.folder)
+    named = escape(shlex.quote(str(home.folder)))
+    commands = replaced or [
+        f"  to protect again:       threefold up {named}",
+        f"  to take the wait back:  threefold down {named} --release",
+    ]
     try:
         commits = await primary.commits()
     except ThreefoldError as error:

@@ -23,7 +23,6 @@ import psutil
 
 from threefold.cli.shared.invocation import invocation, use_settings
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.stop_commands import commands_after_stop
 from threefold.cli.up.lossy_output import drop_output_without_room
 from threefold.host.up import hand_over
 from threefold.host.up.guard import GuardDuty, GuardKeeper
@@ -128,7 +127,10 @@ def _report_end(state: UpState) -> None:
         report_hand_over(state.output)
         return
     facts = {"stopped": True, "commits_wait": None}
-    lines = ["Threefold is stopped. Whether commits wait now is unknown.", *commands_after_stop(state.home.folder)]
+    lines = [
+        "Threefold is stopped. Whether commits wait now is unknown.",
+        "  the state and the next steps:  threefold status",
+    ]
     command = python_command("threefold.cli.up.stopped", str(state.home.folder), flags=["-P"])
     with suppress(OSError, ValueError), start_child(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         facts, lines = json.loads(child.communicate(state.dsn.encode())[0])

@@ -266,7 +266,7 @@ class Administrator:
             await self._set(connection, {"synchronous_standby_names": after})
             return before, after
 
-    async def retire(self, primary: ExistingPrimary, started: str) -> list[str]:
+    async def retire(self, primary: ExistingPrimary, started: str, begins: Callable[[], None]) -> list[str]:
         """Keep every application from saving, and end its sessions. Returns the roles that can no longer log in.
 
         pg_hba.conf rejects all roles but this one and Threefold's. An application may use one of those, so transactions
@@ -274,6 +274,7 @@ class Administrator:
         would return the waiting commits as saved. PostgreSQL sends no result to a session that is terminated instead.
 
         ``started`` is the start of the replaced server. Raises Refused, and changes nothing, for any other server.
+        ``begins`` is called after these checks, and before the first change.
         """
         async with self._session(primary) as connection:
             if (await _rows(connection, f"SELECT {STARTED_SQL} AS started"))[0]["started"] != started:
@@ -285,6 +286,7 @@ class Administrator:
 
             roles = [row["rolname"] for row in await _rows(connection, _OTHER_LOGINS, primary.role)]
             present = (await _rows(connection, _RULES))[0]["text"].splitlines()
+            begins()
             await self.admit(primary, [line for line in _rejections(roles) if line not in present])
             changes = {_READ_ONLY: "on"}
             if released_names(names := (await _commits(connection)).names) is None:  # after an earlier --release
@@ -300,15 +302,14 @@ class Administrator:
         """Admit the applications again, and return whether the server was retired. Their commits still wait."""
         async with self._session(primary) as connection:
             (rules,) = await _rows(connection, _RULES)
-            if _RETIRED not in rules["text"].splitlines():
-                return False
-            await self._apply(connection, [f"ALTER SYSTEM RESET {_READ_ONLY};"])
-            self._note(f"{rules['file']}: deleting the lines that end in `{_RETIRED}`")
-            command = _rewrite_command(rules["file"], f"sed '/{_RETIRED}$/d'")
-            await _rows(connection, sql.SQL("COPY (SELECT WHERE false) TO PROGRAM {}").format(command))
-            await self._apply(connection, [RELOAD])
+            if was_retired := _RETIRED in rules["text"].splitlines():
+                await self._apply(connection, [f"ALTER SYSTEM RESET {_READ_ONLY};"])
+                self._note(f"{rules['file']}: deleting the lines that end in `{_RETIRED}`")
+                command = _rewrite_command(rules["file"], f"sed '/{_RETIRED}$/d'")
+                await _rows(connection, sql.SQL("COPY (SELECT WHERE false) TO PROGRAM {}").format(command))
+            await self._apply(connection, [RELOAD])  # an interrupted run may have changed only the files
             await self._clock.sleep(_SIGNAL_S)
-            return True
+            return was_retired
 
     async def limit_slots(self, primary: ExistingPrimary) -> None:
         """Set max_slot_wal_keep_size from the free space of the WAL's disk, if it is unlimited. Raises Refused."""

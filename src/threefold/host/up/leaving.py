@@ -21,10 +21,12 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.primary.manager_advice import released_names
 from threefold.protect.production.primary_judgement import Judgement, read_postmaster
 from threefold.protect.production.standing import ProductionRole, is_chosen
-from threefold.protect.reports.leader_beacon import read_leader
 from threefold.settings.home import Home
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.driver import Driver
 
 _ACTIVE_SITE_TIMEOUT_S: Final = 5.0  # commits may be waiting, because the stores are away
+_MEMBERSHIP_TIMEOUT_S: Final = 15.0
 _NOT_REPLACED: Final = {
     ProductionRole.PRODUCTION: "production",
     ProductionRole.COPY: "a copy, which no server has replaced",
@@ -118,17 +120,24 @@ async def primary_to_retire(home: Home) -> tuple[ExistingPrimary, Judgement | No
     return primary, judgement
 
 
-async def stores_in_use(home: Home) -> list[str]:
-    """Name the stores that run in this folder, and to which the successor has written its beacon."""
-    by = guard_files(home.settings).successor()
-    used = []
-    async with open_unchecked(home.settings) as parts:
-        for name in (each.name for each in home.local_stores if each.name in parts.all_stores):
-            with suppress(ThreefoldError):
-                leader = await read_leader({name: parts.all_stores[name]}, parts.keyring)
-                if leader is not None and (by is None or leader.epoch >= by.epoch):
-                    used.append(name)
-    return used
+async def stores_in_use(home: Home) -> tuple[list[str], str]:
+    """Name the stores that run in this folder, and that production may use. Also return why that is unknown, or "".
+
+    Only the announcement of its replacement shows that a store is free. Without an answer, all count as in use.
+    """
+    local = [each.name for each in home.local_stores]
+    if not local:
+        return [], ""
+    try:
+        async with open_unchecked(home.settings) as parts:
+            asking = newest_announcement(tuple(parts.all_stores), parts.keyring)
+            now = await Driver(parts.all_stores, parts.clock).run(asking, timeout_s=_MEMBERSHIP_TIMEOUT_S)
+    except ThreefoldError as error:
+        return local, error.message
+    if not now.generation:
+        return local, ""
+    used = (*now.stores, now.leaving, now.joining) if now.is_joint else now.stores  # a replacement can be abandoned
+    return [name for name in local if name in used], ""
 
 
 def remove_services(home: Home, reports: RestartCallbacks, done_before: str = "commits no longer wait") -> list[str]:
