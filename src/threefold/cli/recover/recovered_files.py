@@ -28,7 +28,7 @@ from threefold.storage.files.file_version import time_of
 
 _MAX_NAMED: Final = 5
 _CAUSES: Final = {
-    LackCause.NEVER_RETURNED: "the upload had never returned, so this is no loss",
+    LackCause.NEVER_RETURNED: "the upload had never returned or wrote no file here, so this is no loss",
     LackCause.UNPROTECTED: "lost, because the save did not wait for the stores at that time",
     LackCause.MISSING_BEFORE: "missing before the disaster too",
     LackCause.NOT_IN_SET: "not protected, because the path is excluded or outside the set",

@@ -225,7 +225,7 @@ class Steps:
         self._add_phase("files", clock.monotonic() - began)
         self._add_files(recovered, files.RECOVERY_HINT)
         compared = [check for each in sets if (check := await self.files.compare(each, copy))]
-        self._add_files(compared, self.files.rows_hint)
+        self._add_files(compared, files.ROWS_HINT)
 
     def _add_files(self, checks: Sequence[DrillCheck], hint: str) -> None:
         self._add(files=FileResults((*self.result.files.checks, *checks), tuple(self.files.results.values())))

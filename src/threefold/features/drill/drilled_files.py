@@ -21,7 +21,7 @@ from threefold.kernel.output.words import plural, size
 from threefold.protect.applications.database_pattern import is_pattern, prefix_of
 from threefold.protect.files.restoring.files_doubts import gap_notes
 from threefold.protect.files.restoring.files_restore import restore_files
-from threefold.protect.files.rows.lacking_files import LACKING_HINT, Lacking, lacking_in, read_lacking
+from threefold.protect.files.rows.lacking_files import Lacking, read_lacking
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.rows.references import OWNERS_SEARCH_PATH, Findings, ReferencedFolder, check_references
 from threefold.protect.files.rows.row_queries import has_tables
@@ -33,7 +33,7 @@ from threefold.storage.files.file_version import Kind, shown
 RECOVERY_HINT: Final = (
     "`threefold status` shows whether the agent stores them; `threefold verify --deep` checks the stores"
 )
-_ROWS_HINT: Final = (
+ROWS_HINT: Final = (
     "if production has these files, see `threefold status` and `exclude` in [[files]]; if not, bring them back with "
     "`threefold files restore`, or leave their rows out in `references`"
 )
@@ -71,12 +71,6 @@ class DrilledFiles:
     results: dict[str, FileSetResult] = field(default_factory=dict)
     unmatched: list[str] = field(default_factory=list)
     _lacking: dict[str, Lacking] = field(default_factory=dict)  # by set
-    _faulty: list[Findings] = field(default_factory=list)
-
-    @property
-    def rows_hint(self) -> str:
-        """Advise on the rows that `compare` has found without their files."""
-        return LACKING_HINT if all(each.are_all_lost for each in self._faulty) else _ROWS_HINT
 
     async def recover(self, each: ReferencedSet, moment: Moment) -> DrillCheck:
         name, target = f"Recovery of the set {each.name}", self.folder / each.name
@@ -86,7 +80,7 @@ class DrilledFiles:
                 doubt, chosen = catalogue.incomplete(moment), catalogue.select(moment)
                 done = await restore_files(each.stores, catalogue, chosen, target, _Unrecorded(self.log), sync=False)
                 gaps = gap_notes(catalogue, moment)
-                self._lacking[each.name] = lacking_in(catalogue.summary.notices.values()) | read_lacking(each.lacking)
+                self._lacking[each.name] = catalogue.unsaved(moment, read_lacking(each.lacking))
         except NotFound:
             return DrillCheck(name, passed=False, detail="the stores have none of its files")
         self.results[each.name] = FileSetResult(each.name, each.source, done.files, done.size)
@@ -125,8 +119,6 @@ class DrilledFiles:
                     connection, each.name, each.references, folder, advance=self.log.advance, prefix=prefix
                 )
             found.include(own)
-        if found.faults:
-            self._faulty.append(found)
         self.unmatched += [f"{each.name}/{example}" for example in found.examples]
         result = self.results[each.name] = replace(
             self.results[each.name],

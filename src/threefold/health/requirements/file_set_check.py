@@ -30,7 +30,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.applications.database_pattern import is_pattern
-from threefold.protect.files.rows.lacking_files import LACKING_HINT, Lacking
+from threefold.protect.files.rows.lacking_files import Lacking
 from threefold.protect.files.rows.references import (
     Connection,
     ReferencedFolder,
@@ -286,7 +286,7 @@ async def check_queries(
     dsn: str,
     root: Path | None,
     follow: tuple[str, ...] = (),
-    lacking: Lacking | None = None,
+    lacking: Lacking = (),
 ) -> list[Finding]:
     """Check a set's query in each of its databases, as `check_query` does in one."""
     if not is_pattern(rows.database):
@@ -305,7 +305,7 @@ async def check_queries(
     found = []
     for database in databases:
         links = tuple(each.removeprefix(f"{database}/") for each in follow if each.startswith(f"{database}/"))
-        own = {path.removeprefix(f"{database}/"): cause for path, cause in (lacking or {}).items()}
+        own = {path.removeprefix(f"{database}/") for path in lacking}
         one = await check_query(
             name, rows.references, dsn, database, root / database if root else None, links, lacking=own
         )
@@ -321,15 +321,15 @@ async def check_query(
     root: Path | None,
     follow: tuple[str, ...] = (),
     *,
-    lacking: Lacking | None = None,
+    lacking: Lacking = (),
 ) -> Finding:
     """Check that the query in a set's `references` runs on the primary.
 
-    With ``root``, also look there for the files that the query's first rows refer to. ``lacking`` has those that rows
-    lacked at a recovery.
+    With ``root``, also look there for the files that the query's first rows refer to. ``lacking`` has the uploads that
+    never returned.
     """
     title = f"references of {name}"
-    folder = None if root is None else ReferencedFolder(root, follow=follow, lacking=lacking or {})
+    folder = None if root is None else ReferencedFolder(root, follow=follow, lacking=lacking)
     try:
         dsn = await primary_dsn(dsn)
     except ThreefoldError as error:
@@ -385,8 +385,6 @@ async def _run_query(
     if not found.faults:
         return Severity.OK, cause, ""
     remedy = "correct `path` or `references` in [[files]], or restore these files: a drill fails without them"
-    if found.are_all_lost:
-        remedy = LACKING_HINT
     if ReferenceFault.OUTSIDE in found.faults:
         remedy = f"if these files are behind a link, add it to `follow` in [[files]]; otherwise {remedy}"
     return Severity.WARNING, f"{cause}: {', '.join(found.examples)}", remedy

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 import psycopg
 from psycopg.conninfo import make_conninfo
@@ -43,7 +43,8 @@ from threefold.storage.stores.store import ObjectStore
 
 _WITHIN_S: Final = 3.0
 _LOGIN: Final = {"connect_timeout": "2", "application_name": "threefold recover"}
-_BY_SETTINGS: Final = frozenset({LackCause.MISSING_BEFORE, LackCause.NOT_IN_SET})  # these can have a wrong setting
+# The database's owner can set each of these for all sessions.
+_SESSION: Final = "SET search_path = pg_catalog; SET ROLE NONE; SET default_transaction_read_only = off"
 
 
 async def missing_before(parts: Components, stores: Mapping[str, ObjectStore]) -> dict[str, int]:
@@ -99,10 +100,13 @@ class RowsStep:
                 if clock.monotonic() >= end:
                     comparison.result.is_complete = False
                     break
-                async with self._session(database) as connection:
-                    if not is_pattern(rows.database) or await has_tables(connection, rows.references):
-                        share_s = (end - clock.monotonic()) / (len(databases) - number)
-                        await comparison.compare(connection, prefix_of(rows.database, database), share_s)
+                async with self._session(database) as (connection, as_role):
+                    if is_pattern(rows.database) and not await has_tables(connection, rows.references):
+                        continue
+                    if as_role:
+                        await connection.execute(OWNERS_SEARCH_PATH)
+                    share_s = (end - clock.monotonic()) / (len(databases) - number)
+                    await comparison.compare(connection, prefix_of(rows.database, database), share_s, as_role)
         except (ThreefoldError, psycopg.Error, OSError, ValueError) as error:
             comparison.result.is_complete = False
             comparison.result.error = error.message if isinstance(error, ThreefoldError) else first_line(error)
@@ -111,31 +115,40 @@ class RowsStep:
         """List the databases that the set's `database` names."""
         if not is_pattern(rows.database):
             return [rows.database]
-        async with self._session("") as connection:
+        async with self._session("") as (connection, _):
             names = [name for (name,) in await (await connection.execute(OPEN_DATABASES)).fetchall()]
         return [name for name in names if includes(rows.database, name, rows.without)]
 
     @asynccontextmanager
-    async def _session(self, database: str) -> AsyncIterator[Connection]:
-        """Log in as the superuser, or else as Threefold's role. No password is asked for. Raises ThreefoldError."""
+    async def _session(self, database: str) -> AsyncIterator[tuple[Connection, str]]:
+        """Open a session, and yield it with the role as which it must run the query, or with "" if that is its own."""
+        opened, as_role = await self._log_in(database)
+        async with Connection(opened.pgconn) as connection:
+            connection.prepare_threshold = None
+            await connection.set_autocommit(True)
+            if as_role:
+                await connection.execute(_SESSION)
+            yield with_text(connection), as_role
+
+    async def _log_in(self, database: str) -> tuple[psycopg.Connection[Any], str]:
+        """Log in as the superuser, or else as Threefold's role. No password is asked for. Raises ThreefoldError.
+
+        Threefold's role often gets its password only later. The superuser's connection comes with that role's name.
+        """
         settings, server = self.parts.settings, read_pid_file(self.data_dir)
         address = make_conninfo("", host=local_address(server), port=server.port)
         primary = ExistingPrimary(conninfo_of(settings, at_server_of(settings.system.dsn, address), **_LOGIN))
         login = make_conninfo("", user=self.superuser, host=server.socket_folder or local_address(server))
-        try:
+        with suppress(psycopg.Error):
             opened = Administrator(login, self.parts.clock, lambda _: None).connect(primary, database)
+            if opened.info.parameter_status("in_hot_standby") != "on":  # a standby can have no `QueryFence`
+                return opened, primary.role
+            opened.close()
+        try:
+            dsn = make_conninfo(primary.dsn, dbname=database or primary.database)
+            return await asyncio.to_thread(psycopg.connect, dsn), ""
         except psycopg.Error:
-            try:
-                dsn = make_conninfo(primary.dsn, dbname=database or primary.database)
-                opened = await asyncio.to_thread(psycopg.connect, dsn)
-            except psycopg.Error:
-                raise Unavailable(f"neither {self.superuser} nor {primary.role} can log in") from None
-        async with Connection(opened.pgconn) as connection:
-            await connection.set_autocommit(True)
-            if connection.info.parameter_status("is_superuser") == "on":
-                await connection.execute(OWNERS_SEARCH_PATH)
-                await connection.execute("SET ROLE pg_read_all_data")  # the query may call the application's functions
-            yield with_text(connection)
+            raise Unavailable(f"neither {self.superuser} nor {primary.role} can log in") from None
 
     def _evidence(self, own: FileSet, found: RecoveredSet, saves: LastSaves | None) -> LackEvidence:
         """Collect what the stores and the settings show about a set."""
@@ -153,11 +166,11 @@ class RowsStep:
         )
 
     def _remember(self, found: RecoveredSet, rows: CheckedRows) -> None:
-        """Leave the lacking files for the agent and for `threefold check`, unless a setting may be their cause."""
+        """Leave the uploads that never returned for the agent and for `threefold check`."""
         settings = self.parts.settings
-        own = {path: cause for path, cause in rows.lacking.items() if cause not in _BY_SETTINGS}
+        own = {path for path, cause in rows.lacking.items() if cause is LackCause.NEVER_RETURNED}
         file = lacking_file(settings.folder, settings.system.name, found.name)
         try:
-            write_lacking(file, {**own, **found.lacking_before})
+            write_lacking(file, own.union(found.lacking_before))
         except OSError as error:
             found.notes.append(f"cannot write {file} ({error.strerror}), so drills will fail for these rows")

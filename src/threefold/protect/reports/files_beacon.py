@@ -113,7 +113,6 @@ class SetStatus:
     watches: int = 0  # the folders that need an inotify watch; 0 if they are not counted
     has_fanotify: bool = False  # the agent watches the other folders with fanotify
     missing_files: int = 0  # those that rows refer to and that the stores lack, also if that is accepted
-    are_missing_since_recovery: bool = False  # a recovery has found each of these files missing already
     lookup_fails_since: str = ""
     restore: RestoreLeft | None = None  # the state of an unfinished restore
     busy_files: tuple[BusyFile, ...] = ()  # the largest few

@@ -101,7 +101,7 @@ class RecoveredSet:
     - ``unstored`` has the first paths that the agent had not stored.
     - ``follows`` says that its files are still to come, after the application's start.
     - ``superseded`` says that the stores have other files for this moment than when its restore began.
-    - ``lacking_before`` has the files that rows lacked at earlier recoveries.
+    - ``lacking_before`` has the uploads that had never returned at earlier recoveries.
     - ``rows`` is None unless the set was compared with the rows of the database.
     """
 
@@ -119,7 +119,7 @@ class RecoveredSet:
     doubts: Doubts = field(default_factory=Doubts)
     follows: bool = False
     superseded: bool = False
-    lacking_before: Lacking = field(default_factory=dict)
+    lacking_before: Lacking = ()
     rows: CheckedRows | None = None
 
     @property

@@ -14,7 +14,7 @@ import os
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from math import ceil
 from typing import Any, Final
@@ -24,7 +24,7 @@ from psycopg.rows import tuple_row
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import identifier
-from threefold.protect.files.rows.lacking_files import LackCause, Lacking
+from threefold.protect.files.rows.lacking_files import LackCause
 from threefold.protect.files.rows.references import (
     Connection,
     Reference,
@@ -33,17 +33,24 @@ from threefold.protect.files.rows.references import (
     batches,
     normalised,
     read_only,
+    with_columns,
+    without_rows,
 )
 from threefold.protect.files.rows.row_queries import names_in
 from threefold.recover.files.last_saves import LastSaves
+from threefold.recover.files.query_fence import QueryFence
 from threefold.storage.files.file_version import is_safe, shown
 
 MAX_NAMED: Final = 500  # further files are only counted, with an unknown cause
 _SHARES: Final = (0.35, 0.65)  # of the time, after which the first and the second run of the query end
+# A superuser runs this with the application's search_path, so each operator and each type has its schema.
 _TABLES: Final = """
-SELECT nspname, relname FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid = relnamespace
-WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND relname = ANY(%(words)s) AND nspname <> 'pg_catalog'
-  AND (nspname = ANY(%(words)s) OR pg_catalog.pg_table_is_visible(c.oid))
+SELECT nspname, relname
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_namespace n ON n.oid OPERATOR(pg_catalog.=) relnamespace
+WHERE relkind OPERATOR(pg_catalog.=) ANY('{r,p,v,m,f}'::pg_catalog."char"[])
+  AND relname OPERATOR(pg_catalog.=) ANY(%(words)s::pg_catalog.name[])
+  AND nspname OPERATOR(pg_catalog.<>) 'pg_catalog'::pg_catalog.name
+  AND (nspname OPERATOR(pg_catalog.=) ANY(%(words)s::pg_catalog.name[]) OR pg_catalog.pg_table_is_visible(c.oid))
 """
 
 
@@ -93,7 +100,7 @@ class LackEvidence:
     """What the stores show about one set, from which the cause of each lacking file follows.
 
     - ``saves`` is None if the last commits are unknown.
-    - ``known`` has the files that an earlier recovery has found lacking.
+    - ``known`` has the uploads that had never returned at an earlier recovery, and were not stored since.
     - ``unstored`` has the paths that the agent knew of, but had not stored.
     - ``gaps`` has the paths at and below which the protection had a gap. "" is the whole set.
     - ``missing_before`` is the number of files that the agent's last lookup missed, or None if that is unknown.
@@ -102,7 +109,7 @@ class LackEvidence:
 
     saves: LastSaves | None
     is_excluded: Callable[[bytes], bool]
-    known: Lacking
+    known: Collection[str]
     unstored: Collection[str]
     gaps: Collection[str]
     missing_before: int | None
@@ -112,8 +119,8 @@ class LackEvidence:
         """Return the cause for each file, by its path as people read it."""
         found = {shown(each.path): self._cause(each) for each in suspects}
         # One of the last commits may only have changed a row whose file was missing long before.
-        late = {shown(each.path) for each in suspects if each.is_late} - self.known.keys()
-        older = [path for path in found if path not in late and self.known.get(path) != LackCause.NEVER_RETURNED]
+        late = {shown(each.path) for each in suspects if each.is_late}.difference(self.known)
+        older = [path for path in found if path not in late and path not in self.known]
         if self.missing_before is None or len(older) < self.missing_before:
             found |= {path: LackCause.UNKNOWN for path in late if found[path] is not LackCause.NOT_IN_SET}
         return found
@@ -121,13 +128,12 @@ class LackEvidence:
     def _cause(self, suspect: Suspect) -> LackCause:
         """Decide why one file is lacking. Any cause that the stores do not prove is unknown."""
         path, saves = shown(suspect.path), self.saves
-        if path in self.known:
-            is_unsaved = self.known[path] == LackCause.NEVER_RETURNED
-            return LackCause.NEVER_RETURNED if is_unsaved else LackCause.MISSING_BEFORE
         if suspect.fault is ReferenceFault.OUTSIDE or self.is_excluded(suspect.path):
             return LackCause.NOT_IN_SET
         if path in self.unstored or (saves and saves.unprotected and suspect.is_late):
             return LackCause.UNPROTECTED
+        if path in self.known:
+            return LackCause.NEVER_RETURNED
         is_in_gap = any(not gap or f"{path}/".startswith(f"{gap}/") for gap in self.gaps)
         is_unproved = is_in_gap or self.follows_row or suspect.fault is ReferenceFault.UNREADABLE
         if saves is None or suspect.is_late is None or is_unproved:
@@ -151,15 +157,25 @@ class RowComparison:
     clock: Clock
     result: CheckedRows = field(default_factory=CheckedRows)
     suspects: list[Suspect] = field(default_factory=list)
+    _tables: Sequence[tuple[str, str]] = ()  # those of the present database that the query names, with their schemas
+    _fence: QueryFence | None = None
 
-    async def compare(self, connection: Connection, prefix: bytes, within_s: float) -> None:
-        """Compare one database, whose files are below ``prefix`` in the set. Raises BadInput for a wrong query."""
+    async def compare(self, connection: Connection, prefix: bytes, within_s: float, as_role: str = "") -> None:
+        """Compare one database, whose files are below ``prefix`` in the set. Raises BadInput for a wrong query.
+
+        A superuser's session needs ``as_role``, with whose rights the query then runs.
+        """
         began = self.clock.monotonic()
+        async with read_only(connection, self.name):
+            cursor = await connection.cursor(row_factory=tuple_row).execute(_TABLES, {"words": names_in(self.query)})
+            self._tables = await cursor.fetchall()
+        self._fence = QueryFence(connection, self.name, as_role, self._tables) if as_role else None
+
         first_end, second_end = (began + share * within_s for share in _SHARES)
         faults: dict[bytes, ReferenceFault] = {}  # by the path as the row has it
         if self.saves and self.saves.transactions:
             with suppress(ThreefoldError):  # the next run reports a wrong query
-                async for batch in self._rows(connection, await self._only(connection, late=True), first_end):
+                async for batch in self._rows(connection, self._only(late=True), first_end):
                     faults |= await asyncio.to_thread(self._faults, batch, prefix)
         try:
             async for batch in self._rows(connection, self.query, second_end):
@@ -182,22 +198,19 @@ class RowComparison:
         if not (paths and self.saves.transactions):
             return set(paths)
         with suppress(ThreefoldError):  # for example, a view has no xmin, and a role may read only some columns
-            batches_of_older = self._rows(connection, await self._only(connection, late=False), end, paths)
+            batches_of_older = self._rows(connection, self._only(late=False), end, paths)
             return {row.path async for batch in batches_of_older for row in batch}
         return None
 
-    async def _only(self, connection: Connection, *, late: bool) -> str:
+    def _only(self, *, late: bool) -> str:
         """Rewrite the query so that its tables have only the rows of the last commits, or only all others.
 
         Each table gets a WITH query of its own name. That hides the table once its schema is removed from the text.
         """
-        async with read_only(connection, self.name):
-            cursor = await connection.cursor(row_factory=tuple_row).execute(_TABLES, {"words": names_in(self.query)})
-            tables = await cursor.fetchall()
         ids = ",".join(map(str, self.saves.transactions if self.saves else ()))
         condition = f"{'' if late else 'NOT '}(xmin = ANY('{{{ids}}}'::pg_catalog.xid[]))"
         query, replacements = self.query.strip().rstrip("; "), []
-        for schema, table in tables:
+        for schema, table in self._tables:
             qualifier = rf'(?<![\w$"]){_spellings(schema)}\s*\.\s*(?={_spellings(table)}(?![\w$]))'
             query = re.sub(qualifier, "", query)
             rows = f"SELECT * FROM {identifier(schema)}.{identifier(table)} WHERE {condition}"  # noqa: S608
@@ -208,12 +221,15 @@ class RowComparison:
         self, connection: Connection, query: str, end: float, paths: Sequence[bytes] = ()
     ) -> AsyncIterator[list[Reference]]:
         """Yield the rows of a query, or only those with one of ``paths``. Raises Unavailable at the time ``end``."""
-        async with read_only(connection, self.name):
-            await connection.execute(f"SET LOCAL jit = off; SET LOCAL statement_timeout = {self._left_ms(end)}")
-            rows = await normalised(connection, self.name, query)
-            if paths:
-                listed = ", ".join(f"pg_catalog.decode('{each.hex()}', 'hex')" for each in paths)
-                rows = f"SELECT * FROM ({rows}) r WHERE path IN ({listed})"  # noqa: S608
+        async with AsyncExitStack() as stack:
+            if self._fence:
+                columns = await self._fence.columns(without_rows(query), self._left_ms(end))
+                rows = _with_paths(with_columns(connection, self.name, query, columns), paths)
+                rows = await stack.enter_async_context(self._fence.around(rows, self._left_ms(end)))
+            else:
+                await stack.enter_async_context(read_only(connection, self.name))
+                await connection.execute(f"SET LOCAL jit = off; SET LOCAL statement_timeout = {self._left_ms(end)}")
+                rows = _with_paths(await normalised(connection, self.name, query), paths)
             async for batch in batches(connection, rows):
                 yield batch
                 await connection.execute(f"SET LOCAL statement_timeout = {self._left_ms(end)}")
@@ -234,6 +250,12 @@ class RowComparison:
             if fault := self.folder.examine(Reference(row.path, row.size).below(prefix)):
                 found[row.path] = fault
         return found
+
+
+def _with_paths(rows: str, paths: Sequence[bytes]) -> str:
+    """Limit a `normalised` query to the rows with one of these paths, if any are given."""
+    listed = ", ".join(f"pg_catalog.decode('{each.hex()}', 'hex')" for each in paths)
+    return f"SELECT * FROM ({rows}) r WHERE path IN ({listed})" if paths else rows  # noqa: S608
 
 
 def _spellings(name: str) -> str:

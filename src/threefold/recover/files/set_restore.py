@@ -41,7 +41,6 @@ from threefold.protect.files.restoring.files_doubts import doubts_of
 from threefold.protect.files.restoring.files_restore import Existing, Restored, restore_files
 from threefold.protect.files.restoring.in_place import stored_as_folders
 from threefold.protect.files.restoring.parents import guessed_parent_notes, is_recorded
-from threefold.protect.files.rows.lacking_files import lacking_in
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.sources.mounts import ends_with_container, is_volume, mounted_within
@@ -421,7 +420,7 @@ class _FilesRecovery:
         found.original = self._request.configured.get(found.name, catalogue.source)
         found.incomplete = catalogue.incomplete(self._moment)
         found.unstored = catalogue.unstored(self._moment)
-        found.lacking_before = lacking_in(catalogue.summary.notices.values())
+        found.lacking_before = catalogue.unsaved(self._moment)
         if next(catalogue.select(self._moment), None):
             return True
         began = time_of(began_us(catalogue))

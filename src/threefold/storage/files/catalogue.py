@@ -25,7 +25,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.output import words
 from threefold.kernel.parsing.time_text import iso
 from threefold.storage.files import set_keys, set_objects
-from threefold.storage.files.choice import Chooser, Chosen, Lineage, Moment, as_tree
+from threefold.storage.files.choice import NO_LIMIT, Chooser, Chosen, Lineage, Moment, as_tree
 from threefold.storage.files.file_version import Version, decode, microseconds, split, time_of
 from threefold.storage.files.journal_reader import WINDOW, JournalSlot, RewoundError, copies_of, read_journal
 from threefold.storage.files.set_objects import (
@@ -40,6 +40,7 @@ from threefold.storage.files.set_objects import (
     Unstored,
 )
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.unsaved_uploads import excuses, unsaved_notices
 from threefold.storage.files.version_table import BlockTable, VersionTable
 from threefold.storage.quorum.log_parts import part_of, timeline_of
 from threefold.storage.stores.store import Unknown, Unreadable
@@ -183,6 +184,16 @@ class Catalogue:
         pending_may_precede = state.up_to < moment.end
         is_end_of_log = moment.at is None
         return [each for each in paths if (pending_may_precede if each.pending else is_end_of_log)]
+
+    def unsaved(self, moment: Moment, listed: Iterable[str] = ()) -> set[str]:
+        """Return the paths whose upload had never returned at a recovery, and that got no file up to this moment.
+
+        ``listed`` has those of a recovery on this machine. They count until an agent has entered them in the journal.
+        """
+        notices = unsaved_notices(self.summary.notices.values())
+        at_us = NO_LIMIT if moment.at is None else microseconds(moment.at)
+        excused = {path for path, notice in notices.items() if excuses(notice, self.versions, at_us)}
+        return excused.union(path for path in listed if path not in notices)
 
     def unseen_period(self, version: Version) -> SetNotice | None:
         """Return the period without an agent after which a scan found this version, or None if there is none.

@@ -27,6 +27,7 @@ from threefold.storage.files.journal_reader import read_journal
 from threefold.storage.files.pack_writer import Packer
 from threefold.storage.files.set_objects import ChunkRow, Container, NoticeKind, SetManifest
 from threefold.storage.files.set_stores import SetStores, read_groups
+from threefold.storage.files.unsaved_uploads import excuses, unsaved_notices
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.pack import PACK_BYTES, RECORD_BYTES, compress
 from threefold.storage.vault.uploads import Uploads
@@ -94,6 +95,11 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
         return 0
     table = catalogue.table
     retention = VersionRetention(catalogue.summary.branches, horizon)
+    notices, horizon_us = catalogue.summary.notices, versions.microseconds(horizon.time)
+    for notice in unsaved_notices(notices.values()).values():
+        if not excuses(notice, catalogue.versions, horizon_us):  # the version that shows this may expire now
+            notices[notice.identity] = notice._replace(key="")
+
     dropped = 0
     table.query("CREATE TABLE used (name BLOB)")
     for key, records in table.walk():
@@ -104,8 +110,6 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
             table.add(b"".join(map(versions.encode, kept)))
         table.write("INSERT INTO used VALUES (?)", [(name,) for each in kept for name in each.chunks])
     table.query("DELETE FROM chunks WHERE name NOT IN used")
-    notices = catalogue.summary.notices
-    horizon_us = versions.microseconds(horizon.time)
     for each in [
         each for each in notices.values() if 0 < each.until_us < horizon_us and each.kind != NoticeKind.UNSEEN
     ]:

@@ -30,6 +30,7 @@ from threefold.protect.files.wiring.files_rows import coverage_of, references_by
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, write_agent
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
+from threefold.storage.files.catalogue import open_catalogue
 
 PACE = LookupPauses(first_s=0, second_look_s=0.123, poll_s=0.01)
 ROWS = RowSource("postgres", "SELECT name AS path FROM uploads")
@@ -114,16 +115,20 @@ async def test_only_files_that_stay_missing_are_a_problem(tmp_path):
         assert await lookup.look() == PACE.regular_s
 
 
-async def test_files_that_a_recovery_has_missed_do_not_blame_the_settings(tmp_path):
+async def test_an_upload_that_never_returned_is_excused_until_its_file_is_stored(tmp_path):
     write_files(tmp_path, {"set/a": b"1"})
     async with cluster(18) as server, looking(server.dsn(), tmp_path / "set") as (lookup, running, _):
-        running.keeper._recorder.gaps.add_lacking({"unsaved": "never-returned", "lost": "unprotected"})
+        running.keeper._recorder.gaps.add_lacking({"unsaved"})
         await server.sql("CREATE TABLE uploads AS SELECT 'unsaved' AS name")
         assert await status_after(lookup) == SetStatus("attachments", "", True)
-        for name, key, blames in (("lost", "@1", False), ("other", "@2", True)):
-            await server.sql("INSERT INTO uploads VALUES (%s)", [name])
-            (problem,) = (await status_after(lookup)).problems
-            assert (key in problem.remedy, "`exclude`" in problem.remedy) == (True, blames)
+
+        write_files(tmp_path, {"set/unsaved": b"uploaded again"})
+        await running.idle()
+        (tmp_path / "set/unsaved").unlink()
+        await running.idle()
+        assert (await status_after(lookup)).missing_files == 1
+        async with open_catalogue(running.keeper._set.stores) as catalogue:  # as a drill and a recovery see it
+            assert catalogue.unsaved(catalogue.moment_at(None), {"unsaved", "listed"}) == {"listed"}
 
 
 @pytest.mark.parametrize(

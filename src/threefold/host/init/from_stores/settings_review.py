@@ -55,7 +55,7 @@ HARMLESS: Final = {
 GROUPS: Final = {
     "system": {"data_dir": _OLD_PLACE, "listen": _OLD_PLACE, "guard_dir": _OLD_PLACE},
     "files": {
-        "references": "runs a query for drills; a recovery does not need it",
+        "references": "runs a query that compares rows with files; a recovery works without it",
         "recovery_path": _OLD_PLACE,
         _BUCKET: _SENDS,
     },

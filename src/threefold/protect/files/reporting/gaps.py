@@ -18,10 +18,11 @@ from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
-from threefold.protect.files.rows.lacking_files import Lacking, lacking_in, lacking_notice
+from threefold.protect.files.rows.lacking_files import Lacking
 from threefold.protect.reports.files_beacon import FilesProblemKind, files_problem
 from threefold.storage.files.file_version import shown, time_of
 from threefold.storage.files.set_objects import JournalEntry, JournalSummary, NoticeKind, SetNotice, Volume
+from threefold.storage.files.unsaved_uploads import unsaved_notice, unsaved_notices
 from threefold.storage.quorum.log_parts import part_of
 
 _MAX_NOTICES: Final = 20  # of one kind at a time
@@ -96,8 +97,8 @@ class GapBook:
     """Keeps the gaps of a set during one run, for the agent's beacon and for the journal.
 
     ``accept`` is the setting that lists the accepted gaps. ``problems`` has the other gaps, which are reasons in the
-    state. ``accepted`` has a sentence for each kind of accepted gaps. ``lacking`` has the files that rows lacked at a
-    recovery, each with its cause.
+    state. ``accepted`` has a sentence for each kind of accepted gaps. ``lacking`` has the notices of the uploads
+    that had never returned at a recovery.
     """
 
     def __init__(
@@ -106,7 +107,7 @@ class GapBook:
         """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
         self.problems: tuple[Finding, ...] = ()
         self.accepted: tuple[str, ...] = ()
-        self.lacking = lacking_in(summary.notices.values())
+        self.lacking = unsaved_notices(summary.notices.values())
         self._name = name
         self._location = location
         self._accept = accept
@@ -131,9 +132,9 @@ class GapBook:
 
     def add_lacking(self, lacking: Lacking) -> None:
         """Record those of a recovery's lacking files that the journal does not have yet."""
-        for path in lacking.keys() - self.lacking.keys():
-            self.lacking[path] = lacking[path]
-            self._record(lacking_notice(path, lacking[path], self._run, self._line))
+        for path in set(lacking).difference(self.lacking):
+            self.lacking[path] = unsaved_notice(path, self._run, self._line)
+            self._record(self.lacking[path])
 
     def update(self, observed: ObservedSet, began_us: int, now_us: int) -> None:
         """Derive the gaps from the set's present state, and update the beacon's sentences and the journal's notices.

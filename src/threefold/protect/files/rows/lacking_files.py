@@ -1,29 +1,23 @@
-"""Remembers the files that rows already lacked at a recovery, so that later checks do not blame the settings.
+"""Remembers the uploads that had never returned at a recovery, so that later checks accept their rows.
 
 A recovery writes nothing to the stores. So it leaves its list next to the settings, and the files agent copies that
-list into the set's journal. Drills and later recoveries find it there, on any machine.
+list into the set's journal. Drills and later recoveries find it there, on any machine. A path is excused only
+until a file is stored there (storage/files/unsaved_uploads.py).
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection
 from contextlib import suppress
 from enum import StrEnum
 from pathlib import Path
-from typing import Final
 
 from threefold.kernel.disk.atomic_file import owner_of, replace_file
-from threefold.storage.files.choice import NO_LIMIT
-from threefold.storage.files.set_objects import NoticeKind, SetNotice
-
-LACKING_HINT: Final = (
-    "they were already missing at a recovery, which named them: upload them again, or delete their rows"
-)
 
 
 class LackCause(StrEnum):
-    """Why a recovered row lacks its file. The values are stored, and appear in JSON."""
+    """Why a recovered row lacks its file. The values appear in JSON."""
 
     NEVER_RETURNED = "never-returned"  # its save still waited for the files agent, so nothing is lost
     UNPROTECTED = "unprotected"  # its save did not wait for the file
@@ -32,7 +26,7 @@ class LackCause(StrEnum):
     UNKNOWN = "unknown"
 
 
-Lacking = Mapping[str, str]  # the `LackCause` of each file, by its path in the set as people read it
+Lacking = Collection[str]  # the uploads that never returned, by their paths in the set as people read them
 
 
 def lacking_file(folder: Path, system: str, name: str) -> Path:
@@ -43,26 +37,13 @@ def lacking_file(folder: Path, system: str, name: str) -> Path:
 def write_lacking(file: Path, lacking: Lacking) -> None:
     """Replace the list. Only the folder's owner may read it, because a name can identify a customer. Raises OSError."""
     if lacking:
-        replace_file(file, json.dumps(lacking), mode=0o600, owner=owner_of(file.parent), requires_owner=False)
+        replace_file(file, json.dumps(sorted(lacking)), mode=0o600, owner=owner_of(file.parent), requires_owner=False)
     else:
         file.unlink(missing_ok=True)
 
 
-def read_lacking(file: Path | None) -> dict[str, str]:
+def read_lacking(file: Path | None) -> frozenset[str]:
     """Read the list that a recovery on this machine has left. An absent or invalid file gives an empty list."""
     with suppress(OSError, ValueError, TypeError):
-        return dict(json.loads(file.read_bytes())) if file else {}
-    return {}
-
-
-def lacking_notice(path: str, cause: str, run: int, line: int) -> SetNotice:
-    """Return the journal's record of one file.
-
-    It has no start, so no build takes it for a gap. It ends at no time, so prune keeps it.
-    """
-    return SetNotice(NoticeKind.LACKING, path, run, 0, NO_LIMIT, line, key=cause)
-
-
-def lacking_in(notices: Iterable[SetNotice]) -> dict[str, str]:
-    """Return the list that these notices of a journal contain."""
-    return {each.path: each.key for each in notices if each.kind == NoticeKind.LACKING}
+        return frozenset(map(str, json.loads(file.read_bytes()) if file else ()))
+    return frozenset()

@@ -13,7 +13,7 @@ import hashlib
 import os
 import stat
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -26,7 +26,7 @@ from psycopg.rows import tuple_row
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.output.words import first_line, plural
 from threefold.protect.applications.database_pattern import in_set
-from threefold.protect.files.rows.lacking_files import LackCause, Lacking
+from threefold.protect.files.rows.lacking_files import Lacking
 from threefold.storage.files.file_version import shown
 
 Connection = psycopg.AsyncConnection[Any]
@@ -110,13 +110,13 @@ class ReferencedFolder:
     """The folder of a set, in which the files that rows refer to are looked up.
 
     ``original`` is where the application has the files, if that is elsewhere. ``follow`` is the set's setting: these
-    links count as folders or files of the set. ``lacking`` has the files that rows lacked at a recovery.
+    links count as folders or files of the set. ``lacking`` has the uploads that never returned.
     """
 
     root: Path
     original: str = ""
     follow: tuple[str, ...] = ()
-    lacking: Lacking = field(default_factory=dict)
+    lacking: Lacking = ()
 
     def resolve(self, path: bytes) -> bytes | None:
         """Resolve a row's path to the path in the set, without links, `.` and `..`.
@@ -206,8 +206,7 @@ class Findings:
     ``references`` counts the rows with a path. ``sizes`` and ``checksums`` count those whose file had the stated one.
     ``first`` has the first paths with a fault. A file's name can identify a customer, so only `summary` may be stored.
 
-    ``unsaved`` counts the rows of uploads that never returned, which are no fault. ``lost`` counts those faults that a
-    recovery has found already.
+    ``unsaved`` counts the rows of uploads that never returned, which are no fault.
     """
 
     references: int = 0
@@ -216,23 +215,22 @@ class Findings:
     faults: Counter[ReferenceFault] = field(default_factory=Counter)
     first: list[tuple[bytes, ReferenceFault]] = field(default_factory=list)
     unsaved: int = 0
-    lost: int = 0
 
-    def add(self, reference: Reference, fault: ReferenceFault | None, *, checksums: bool, cause: str = "") -> None:
+    def add(
+        self, reference: Reference, fault: ReferenceFault | None, *, checksums: bool, is_unsaved: bool = False
+    ) -> None:
         """Count one row with the ``fault`` of its file, or None. ``checksums`` says whether checksums were compared.
 
-        ``cause`` is the `LackCause` that a recovery has found for this file, if any.
+        ``is_unsaved`` says that the upload of this file had never returned at a recovery.
         """
         self.references += 1
         if fault is None:
             self.sizes += reference.size is not None
             self.checksums += checksums and bool(reference.checksum)
             return
-        is_known = bool(cause) and fault in {ReferenceFault.MISSING, ReferenceFault.SIZE}
-        if is_known and cause == LackCause.NEVER_RETURNED:
+        if is_unsaved and fault in {ReferenceFault.MISSING, ReferenceFault.SIZE}:
             self.unsaved += 1
             return
-        self.lost += is_known
         self.faults[fault] += 1
         if len(self.first) < _MAX_EXAMPLES and (reference.path, fault) not in self.first:
             self.first.append((reference.path, fault))
@@ -244,7 +242,6 @@ class Findings:
         self.checksums += other.checksums
         self.faults += other.faults
         self.unsaved += other.unsaved
-        self.lost += other.lost
         self.first = [*self.first, *other.first][:_MAX_EXAMPLES]
 
     @property
@@ -257,13 +254,10 @@ class Findings:
             return "no row refers to a file"
         present = "all are present"
         if self.unsaved:
-            present = f"{plural(self.unsaved, 'upload')} had never returned at a disaster, and the others are present"
+            present = (
+                f"{plural(self.unsaved, 'upload')} had never returned or wrote no file, and the others are present"
+            )
         return f"{total}; {present}, {self.sizes:,} compared by size and {self.checksums:,} by checksum"
-
-    @property
-    def are_all_lost(self) -> bool:
-        """Return whether a recovery has found each of the faults already, so that no setting has caused one."""
-        return 0 < self.lost == self.faults.total()
 
     @property
     def examples(self) -> list[str]:
@@ -298,8 +292,8 @@ async def check_references(
         async for read in batches(connection, rows):
             batch = [each.below(prefix) for each in read]
             for reference, fault in zip(batch, await asyncio.to_thread(examine, batch), strict=True):
-                cause = folder.lacking.get(shown(reference.path), "") if fault else ""
-                findings.add(reference, fault, checksums=checksums, cause=cause)
+                is_unsaved = fault is not None and shown(reference.path) in folder.lacking
+                findings.add(reference, fault, checksums=checksums, is_unsaved=is_unsaved)
             advance(len(batch))
     return findings
 
@@ -311,7 +305,7 @@ async def read_only(connection: Connection, name: str | QueryName) -> AsyncItera
     ``name`` is that of a set, for its `references`, or describes another query. An error of the query is raised as
     BadInput or Unavailable with that name.
     """
-    with _query_errors(QueryName.of_set(name) if isinstance(name, str) else name):
+    with query_errors(name):
         async with connection.transaction():
             await connection.execute("SET LOCAL transaction_read_only = on; SET LOCAL row_security = off")
             yield
@@ -322,11 +316,24 @@ async def normalised(connection: Connection, name: str, query: str) -> str:
 
     It asks the server for the query's columns, and raises BadInput if they are wrong.
     """
-    source = f"(\n{query.strip().rstrip('; ')}\n) q"
     # A binary result needs the extended protocol, which accepts only one statement.
-    columns = (await connection.execute(f"SELECT * FROM {source} LIMIT 0", binary=True)).description or []  # noqa: S608
-    types = {each.name: each.type_code for each in columns}
-    if problem := _column_problem([each.name for each in columns]):
+    columns = (await connection.execute(without_rows(query), binary=True)).description or []
+    return with_columns(connection, name, query, [(each.name, each.type_code) for each in columns])
+
+
+def without_rows(query: str) -> str:
+    """Return a query that has the columns of a reference query, and no rows."""
+    return f"SELECT * FROM {_as_source(query)} LIMIT 0"  # noqa: S608
+
+
+def _as_source(query: str) -> str:
+    return f"(\n{query.strip().rstrip('; ')}\n) q"
+
+
+def with_columns(connection: Connection, name: str, query: str, columns: Sequence[tuple[str, int]]) -> str:
+    """Return the `normalised` form of a query whose columns have these names and OIDs of types. Raises BadInput."""
+    source, types = _as_source(query), dict(columns)
+    if problem := _column_problem([column for column, _ in columns]):
         raise BadInput(f"invalid `references` of {name}: {problem}", hint=_COLUMNS_HINT)
     encoding = "SQL_ASCII" if connection.info.parameter_status("server_encoding") == "SQL_ASCII" else "UTF8"
     path, *sums = (_as_bytes(each, types, encoding) for each in ("path", *_ALGORITHMS))
@@ -377,7 +384,7 @@ def is_row_security(error: psycopg.Error) -> bool:
 
 
 @contextmanager
-def _query_errors(name: QueryName) -> Iterator[None]:
+def query_errors(name: str | QueryName) -> Iterator[None]:
     """Turn psycopg's errors into Unavailable or BadInput, with the query's name and a hint.
 
     Only errors about the statement or the connection are quoted, because the others can contain a value of a row.
@@ -385,6 +392,7 @@ def _query_errors(name: QueryName) -> Iterator[None]:
     try:
         yield
     except psycopg.Error as error:
+        name = QueryName.of_set(name) if isinstance(name, str) else name
         what, text = name.what, error.diag.message_primary or first_line(error)
         if isinstance(error, psycopg.OperationalError):
             raise Unavailable(f"{what} did not finish: {text}", hint="try again") from error

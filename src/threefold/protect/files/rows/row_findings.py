@@ -15,7 +15,6 @@ from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import plural
 from threefold.protect.applications.acceptance import accept_hint, is_accepted
-from threefold.protect.files.rows.lacking_files import LACKING_HINT
 from threefold.protect.reports.files_beacon import FilesProblemKind, SetStatus, files_problem
 
 _MAX_UNCHECKED: Final = timedelta(hours=24)
@@ -52,11 +51,11 @@ class RowFindings:
         )
 
 
-def without_files(name: str, missing: int, accept: Sequence[str], *, are_lost: bool = False) -> RowFindings:
+def without_files(name: str, missing: int, accept: Sequence[str]) -> RowFindings:
     """Report that the stores lack ``missing`` files to which rows of the set refer, as a problem or as accepted.
 
     A key in ``accept`` covers up to its number, so that a new loss is reported: ``rows:uploads@3`` accepts three
-    missing files, but not four. ``are_lost`` says that a recovery has found each of them missing already.
+    missing files, but not four.
     """
     if not missing:
         return RowFindings()
@@ -74,8 +73,6 @@ def without_files(name: str, missing: int, accept: Sequence[str], *, are_lost: b
         Command("files restore", name).quoted,
         f" brings deleted ones back; if they are permanently lost, {accept_hint(key)}",
     )
-    if are_lost:
-        hint = Remedy(f"{LACKING_HINT}; or {accept_hint(key)}")
     text += f", {missing - allowed:,} more than accepted" if allowed else ""
     return RowFindings((files_problem(FilesProblemKind.ROWS_WITHOUT_FILES, text, hint),))
 

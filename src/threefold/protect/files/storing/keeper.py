@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
 from typing import Final, TypeVar
@@ -31,7 +31,7 @@ from threefold.kernel.features import Feature
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.files.reporting.set_observations import SetObservations
-from threefold.protect.files.rows.lacking_files import Lacking, read_lacking
+from threefold.protect.files.rows.lacking_files import read_lacking
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.holes import FileNamer
 from threefold.protect.files.sources.path_changes import WAIT_FILES, Noticed, PathChange, Stamp
@@ -45,7 +45,7 @@ from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus, files_failure
 from threefold.storage.files.file_version import microseconds
-from threefold.storage.files.set_objects import NEVER_SCANNED
+from threefold.storage.files.set_objects import NEVER_SCANNED, SetNotice
 from threefold.storage.stores.copy_order import quorum_rate
 from threefold.storage.vault.uploads import Uploads
 
@@ -136,8 +136,8 @@ class Keeper:
         return self._recorder.stored if self._recorder and is_complete else None
 
     @property
-    def lacking(self) -> Lacking:
-        """Return the files that rows lacked at a recovery, as far as this run knows them yet."""
+    def lacking(self) -> Mapping[str, SetNotice]:
+        """Return the notices of the uploads that never returned, as far as this run knows them yet."""
         return self._recorder.gaps.lacking if self._recorder else {}
 
     def received(self) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
 from datetime import datetime
@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple, TypeVar
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.protect.applications.database_pattern import in_set, prefix_of
 from threefold.protect.files.rows import row_findings
-from threefold.protect.files.rows.lacking_files import LackCause, Lacking
 from threefold.protect.files.rows.references import Connection
 from threefold.protect.files.rows.row_findings import RowSource
 from threefold.protect.files.rows.row_queries import databases_of, on_primary, read_paths
@@ -30,6 +29,8 @@ from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus
 from threefold.storage.files.file_version import Kind, Version, shown
+from threefold.storage.files.set_objects import SetNotice
+from threefold.storage.files.unsaved_uploads import excuses
 from threefold.storage.files.version_table import Scratch
 
 T = TypeVar("T")
@@ -64,7 +65,12 @@ class Ready(NamedTuple):
     dsn: str
     stored: StoredFiles
     scan_seconds: float
-    lacking: Lacking = MappingProxyType({})
+    lacking: Mapping[str, SetNotice] = MappingProxyType({})
+
+    def is_unsaved(self, path: bytes) -> bool:
+        """Decide whether a file's upload had never returned at a recovery, and none was stored since. Blocks."""
+        notice = self.lacking.get(shown(path))
+        return notice is not None and excuses(notice, self.stored.versions)
 
 
 class RowLookup:
@@ -88,7 +94,6 @@ class RowLookup:
         self._clock = protected.stores.clock
         self._homes = [os.fsencode(each) for each in (protected.location, rows.path) if each.startswith("/")]
         self._missing = 0  # the files that the last successful lookup did not find
-        self._are_all_lost = False  # a recovery has found each of them missing already
         self._succeeded_at: datetime | None = None
         self._tried_since: datetime | None = None  # the start of the first lookup since the last successful one
         self._error: ThreefoldError | None = None
@@ -99,20 +104,18 @@ class RowLookup:
     def added_to(self, status: SetStatus) -> SetStatus:
         """Add the findings to a set's status. A lookup that runs for longer than a regular pause counts as failing."""
         name, accept, since, now = self._set.name, self._set.accept, self._tried_since, self._clock.now()
-        status = row_findings.without_files(name, self._missing, accept, are_lost=self._are_all_lost).added_to(status)
+        status = row_findings.without_files(name, self._missing, accept).added_to(status)
         status = row_findings.not_permitted(self._denied).added_to(status)
         if since is not None and (self._error or (now - since).total_seconds() > self._pace.regular_s):
             status = row_findings.without_lookup(name, self._error or _UNFINISHED, since, now, accept).added_to(status)
             status = replace(status, lookup_fails_since=since.isoformat())
-        are_lost = bool(self._missing) and self._are_all_lost
-        return replace(status, missing_files=self._missing, are_missing_since_recovery=are_lost)
+        return replace(status, missing_files=self._missing)
 
     def recall(self, previous: SetStatus, at: datetime) -> None:
         """Continue with the findings of a beacon that was written ``at``, so that a restart does not end a problem."""
         if self._succeeded_at is not None and self._succeeded_at > at:
             return
         self._missing = previous.missing_files
-        self._are_all_lost = previous.are_missing_since_recovery
         if previous.lookup_fails_since:
             self._tried_since = datetime.fromisoformat(previous.lookup_fails_since)
             self._error = self._error or _UNFINISHED
@@ -158,18 +161,15 @@ class RowLookup:
         ``keep`` enters the query's paths in ``paths``, from which the files that are found are then removed.
         """
         await self._read_all(keep)
-        missing, lost, last = 0, 0, b""
+        missing, last = 0, b""
         while page := await asyncio.to_thread(paths.named_after, last):
             ready, began = await self._until_ready(), self._clock.monotonic()
-            absent = await asyncio.to_thread(self._absent, ready.stored, page)
-            absent = [each for each in absent if ready.lacking.get(shown(each)) != LackCause.NEVER_RETURNED]
-            lost += sum(shown(each) in ready.lacking for each in absent)
+            absent = await asyncio.to_thread(self._absent, ready, page)
             await asyncio.to_thread(paths.suspect, page, absent)
             missing, last = missing + len(absent), page[-1]
             took_s = self._clock.monotonic() - began
             self._work_s += took_s
             await self._clock.sleep(2 * took_s)  # commits need the same processor
-        self._are_all_lost = lost == missing
         return missing
 
     async def _read_all(self, keep: Callable[[list[bytes]], None]) -> None:
@@ -192,19 +192,19 @@ class RowLookup:
                     raise
         self._denied = denied
 
-    def _absent(self, stored: StoredFiles, page: Iterable[bytes]) -> list[bytes]:
+    def _absent(self, ready: Ready, page: Iterable[bytes]) -> list[bytes]:
         """Return the paths of ``page`` whose files are neither stored nor in the folder, waiting to be stored.
 
         Blocks.
         """
         absent, source = [], self._set.source
         for path in page:
-            inside, version = find_stored(stored.current, path, self._homes)
+            inside, version = find_stored(ready.stored.current, path, self._homes)
             if version is not None:
                 is_there = version.kind is Kind.FILE
             else:  # what the folder has is pending, or has a problem of its own
                 is_there = bool(inside) and isinstance(source, FolderSource) and _will_store(source, inside)
-            if not is_there:
+            if not (is_there or ready.is_unsaved(path)):
                 absent.append(path)
         return absent
 

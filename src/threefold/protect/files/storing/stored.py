@@ -48,6 +48,10 @@ class StoredFiles:
         found = self._current(VersionPage([path] * len(records), records)).records
         return versions.decode(found[0]) if found else None
 
+    def versions(self, path: bytes) -> list[Version]:
+        """Return the versions of a path in any history. One that this run has stored replaces all earlier ones."""
+        return list(map(versions.decode, self._table.records(path)))
+
     def is_trusted(self, version: Version) -> bool:
         """Return whether the stores can be relied on to have a version's content, so that it needs no new upload."""
         return self._trusted or version.run == self._run
