@@ -31,6 +31,9 @@ from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, write
 from threefold.settings.sections.files_section import FileSet
 from threefold.settings.sections.sections import Settings
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.choice import NO_LIMIT, Horizon
+from threefold.storage.files.compaction import compact
+from threefold.storage.files.file_version import Kind
 
 PACE = LookupPauses(first_s=0, second_look_s=0.123, poll_s=0.01)
 ROWS = RowSource("postgres", "SELECT name AS path FROM uploads")
@@ -127,8 +130,15 @@ async def test_an_upload_that_never_returned_is_excused_until_its_file_is_stored
         (tmp_path / "set/unsaved").unlink()
         await running.idle()
         assert (await status_after(lookup)).missing_files == 1
-        async with open_catalogue(running.keeper._set.stores) as catalogue:  # as a drill and a recovery see it
-            assert catalogue.unsaved(catalogue.moment_at(None), {"unsaved", "listed"}) == {"listed"}
+
+        stores = running.keeper._set.stores
+        await running.stop()
+        for has_versions in (True, False):  # as a drill and a recovery see it, before and after the file has expired
+            async with open_catalogue(stores) as catalogue:
+                moment = catalogue.moment_at(None)
+                assert any(each.kind is Kind.FILE for each in catalogue.versions(b"unsaved")) is has_versions
+                assert catalogue.unsaved(moment, {"unsaved", "listed"}) == {"listed"}
+            await compact(stores.another(), Horizon(moment.line, NO_LIMIT, stores.clock.now() + timedelta(days=9)))
 
 
 @pytest.mark.parametrize(
