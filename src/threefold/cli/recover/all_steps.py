@@ -221,9 +221,9 @@ class _WholeRun:
                 plan_machine(parts, self._record.owners, self._into, self._port), estimate_from_stores(parts)
             )
         self._server = plan.server
-        how = "starts again at once, as services of systemd"
+        how = "starts again, as services of systemd"
         if not self._has_services:
-            how = "starts again at once; this command then goes on as `threefold up`"
+            how = "starts again; this command then goes on as `threefold up`"
         return PlanView(
             given=self._given,
             settings=self._settings,
