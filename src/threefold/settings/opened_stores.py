@@ -26,6 +26,8 @@ from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
 from threefold.settings.silent_stores import silent_stores, use_once_it_answers
 from threefold.storage.quorum.membership import ConfiguredStores
+from threefold.storage.stores.connecting.caller import CALLER
+from threefold.storage.stores.connecting.connection_policy import CallerRole
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.locking import LockingStore
 from threefold.storage.stores.new_keys import KeyFollower
@@ -50,6 +52,8 @@ async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, Ob
     clients = {config.name: _locking(settings, open_configured(settings, config), clock) for config in configs}
     silent = {name: RefusingStore(name, failure) for name, failure in silent_stores(settings.folder, clock).items()}
     stores = {name: ObservedStore(silent.get(name, client), clock, health) for name, client in clients.items()}
+    if CALLER.get().role is CallerRole.URGENT and (leaving := stores.get(named_stores(settings).leaving)):
+        leaving.presume_silent()  # it usually is, and commits wait for this process
 
     async def follow(name: str, keys: KeyFollower) -> None:
         if name in silent:

@@ -94,7 +94,7 @@ async def _until_change(agent: Agent, parts: Components, reload: SettingsReload)
 
     async def follow_settings() -> None:
         nonlocal newest
-        while _used(newest, parts) == _used(parts.settings, parts):
+        while not _needs_start(newest, parts):
             newest = await reload.wait(newest, lambda: True, partial(with_tested_logins, parts))
 
     tasks = [
@@ -119,9 +119,19 @@ async def _work(agent: Agent, parts: Components) -> None:
         await parts.clock.sleep(_UNKNOWN_KEY_PAUSE_S)
 
 
-def _used(settings: Settings, parts: Components) -> object:
-    """Return what the agent of ``parts`` would use of these settings."""
-    voters = parts.membership.stores or [each.name for each in settings.store if not each.replaces]
+def _needs_start(new: Settings, parts: Components) -> bool:
+    """Decide whether the agent of ``parts`` has to start again for the ``new`` settings.
+
+    A store whose successor has its address leaves the settings early. That can wait for the leader's fence.
+    """
+    named = named_stores(new)
+    dropped = "" if named.leaving in named.stores else named.leaving
+    return _used(new, parts, dropped) != _used(parts.settings, parts, dropped)
+
+
+def _used(settings: Settings, parts: Components, dropped: str) -> object:
+    """Return what the agent of ``parts`` would use of these settings, without the store ``dropped``."""
+    voters = {*(parts.membership.stores or (each.name for each in settings.store if not each.replaces))} - {dropped}
     folders = [each for each in settings.files if not each.is_bucket]
     # The key of a store that does not vote yet can lie in a set too.
     secrets = [withheld(settings, each, settings.path(Path(each.path))) for each in folders]

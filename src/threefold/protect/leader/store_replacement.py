@@ -53,7 +53,7 @@ from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.quorum.validation import EntryFilter
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.probe import probe
-from threefold.storage.stores.store import ABSENT, ObjectStore, Obstructed, Unknown, Unmarked, list_keys
+from threefold.storage.stores.store import ABSENT, ObjectStore, Obstructed, Unknown, Unmarked, hangs, list_keys
 from threefold.storage.verification import verify_object
 
 SWITCHES = "switches"
@@ -143,7 +143,7 @@ class JoiningStore:
         if self.refused or not await self._may_join() or not await self._journals_agree():
             return False
         self.reason = "is receiving its copy"
-        if self.leaving is not None:
+        if self.leaving is not None and not hangs(self.leaving):
             await self._fill([*self.staying, self.leaving], AHEAD, counts)
         return await self._copy(AHEAD, counts) and await self._verify() and await self._journals_agree()
 

@@ -21,7 +21,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.storage.line.carrier import SMALL_BYTES, Transfer, Urgency
 from threefold.storage.line.sharing import loop_time, the_line
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
-from threefold.storage.stores.store import ObjectStore, Unknown
+from threefold.storage.stores.store import ObjectStore, Unknown, hangs
 
 _LONG_WAIT_S: Final = 5.0
 
@@ -82,6 +82,11 @@ class OrderedCopies:
     def is_stored(self) -> bool:
         """Return whether two stores have the object."""
         return self._stored >= QUORUM
+
+    @property
+    def waits_for_silent_store(self) -> bool:
+        """Return whether only stores that hang still lack the object."""
+        return all(map(hangs, self._lacking))
 
     @property
     def waits_for_line(self) -> bool:

@@ -13,6 +13,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from math import inf
 from typing import Final, TypeVar
 from weakref import WeakSet
 
@@ -146,6 +147,10 @@ class ObservedStore:
             return False
         overdue_s = self._clock.monotonic() - since - HANGS_S
         return overdue_s >= 0 and overdue_s >= CONNECTIONS.allowance_s()
+
+    def presume_silent(self) -> None:
+        """Let the store count as hanging until its first answer, so that nobody spends a grace period on it."""
+        self._unanswered_since = -inf
 
     async def use(self, store: ObjectStore) -> None:
         """Send all further requests and streams through ``store``, which is another client of the same bucket."""

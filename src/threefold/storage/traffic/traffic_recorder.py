@@ -83,8 +83,10 @@ class TrafficRecorder:
         new = new_counts(now, self._saved)
         health = self._health.snapshot(self._clock.monotonic())
         answering = {each.name for each in health if not each.consecutive_failures}
-        if len(heard := answering - {each.name for each in health if each.is_unheard}) >= QUORUM:
-            answering = heard  # a short command would otherwise wait for a lost store twice at its end
+        silent = {each.name for each in health if each.is_unheard}
+        silent |= {name for name, store in self._stores.items() if store.hangs}
+        if len(answering - silent) >= QUORUM:
+            answering -= silent  # a short command, or a commit during a reload, would otherwise wait for it twice
         stores = {name: store for name, store in self._stores.items() if name in answering}
         if not new or not stores:
             return

@@ -53,6 +53,7 @@ class ThirdCopies:
     def __init__(self) -> None:
         self._sizes: dict[asyncio.Task[Any], int] = {}
         self._spare_sizes: dict[asyncio.Task[Any], int] = {}
+        self._copies: dict[asyncio.Task[Any], OrderedCopies] = {}
 
     def keep(self, task: asyncio.Task[Any], copies: OrderedCopies) -> None:
         """Let the ``task`` for the last of the ``copies`` go on, or cancel it if too many bytes wait."""
@@ -61,12 +62,15 @@ class ThirdCopies:
             cancel_and_free(task)
             return
         sizes[task] = copies.size + _TASK_BYTES
+        self._copies[task] = copies
         task.add_done_callback(sizes.pop)
+        task.add_done_callback(self._copies.pop)
 
     async def close(self) -> None:
-        """Give the unfinished copies a moment to complete, and then cancel them."""
-        if tasks := [*self._sizes, *self._spare_sizes]:
-            await asyncio.wait(tasks, timeout=_CLOSE_S)
+        """Give the unfinished copies a moment to complete, and then cancel them. Commits can wait meanwhile."""
+        tasks = list(self._copies)
+        if promising := [task for task, copies in self._copies.items() if not copies.waits_for_silent_store]:
+            await asyncio.wait(promising, timeout=_CLOSE_S)
         await cancel_and_wait(*tasks)
 
 
