@@ -102,6 +102,20 @@ async def test_a_late_reply_does_not_count_as_a_missing_record() -> None:
     assert (requests(after), after.beat, after.since) == (5_000_001, 8, before.since)
 
 
+@pytest.mark.usefixtures("virtual_time")
+async def test_a_store_that_hangs_does_not_delay_the_last_counts() -> None:
+    system = System()
+    await system.send_requests()
+    system.stores["S2"].seconds = 60
+    system.observed["S2"].presume_silent()
+    began = CLOCK.monotonic()
+    await system.recorder.flush()
+    assert CLOCK.monotonic() - began < 0.5
+    assert requests(await system.stored_record()) == 1
+    await system.observed["S2"].read(KEY)
+    assert not system.observed["S2"].hangs
+
+
 async def test_an_old_record_on_one_store_does_not_replace_unread_newer_ones() -> None:
     system = System()
     before = await system.store_record(KEYRING, "S1", "S2", beat=90)
