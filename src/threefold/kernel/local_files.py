@@ -42,7 +42,6 @@ SCHEDULE: Final = "schedule.json"  # when each regular job is due
 LOGS: Final = "log"  # NAME.log for PostgreSQL and for servers in the background
 RUN: Final = "run"  # NAME.pid for each server
 HAND_OVER: Final = f"{RUN}/hand-over"  # `service install` lists the servers of `up` that the services take
-STORE_REQUEST: Final = f"{RUN}/store-request"  # `store replace` names a storage server for `up` to start or stop
 SPARE_FILES: Final = ".spare"  # room that lets a process replace a small file on a full disk
 
 # Marks. Each says something by being there.

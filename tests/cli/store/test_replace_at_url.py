@@ -159,7 +159,7 @@ async def test_a_silent_store_and_then_its_reinstalled_successor_are_replaced(si
         assert "replaces" not in site.config.read_text()
         assert site.secrets == ["S1.key", "S1.secret", "S3.key", "S3.secret", "S5.secret"]
 
-        shutil.rmtree(nas.folder / "dr")
+        (nas.folder / "dr").rename(nas.folder / "lost")  # at once, because Threefold writes there
         assert (await site.replace("S5", url_of(nas), S6_KEY=str(nas.key_file)))["stage"] == "refilled"
     assert "cannot use the changed" not in up.output
     assert up.output.count("standby=threefold_files") <= 5, "the agent starts at most twice for a replacement"
@@ -172,14 +172,16 @@ async def test_a_killed_command_is_repeated_and_folders_are_served(site: Site, p
         pass
     for ending in ("key", "secret"):  # as after a recovery without S2
         (site.folder / f"secrets/S2.{ending}").write_text("")
-    async with site.working() as up:
-        for step in ("is in the settings", "filling S4"):
+    async with site.working():
+        for step in ("is in the settings", "stop `threefold up` and start it again"):
             killed = site.here.start("store", "replace", "S2", place / "disk", "--config", site.config)
             await killed.wait_for_output(step)
             killed.kill()
         assert "only one replacement" in (await site.replace("S3", place / "other", code=3))["error"]
+    async with site.working() as up:
         assert (await site.replace("S2", place / "disk"))["stores"] == ["S1", "S3", "S4"]
         assert (place / "disk/journal").exists()
+        assert (await site.replace("S4", place / "disk", code=2))["error"]
 
         moved = site.bucket(2, "new")
         before = site.config.read_text()
@@ -196,7 +198,6 @@ async def test_a_killed_command_is_repeated_and_folders_are_served(site: Site, p
         site.config.write_text(site.config.read_text().replace("[[store]]", "[[store]]\nat_site = true"))
         at_site = remedy_words([site_finding(load(site.config))], "stores-at-site", site.bucket(3, "new"))
         assert (await site.run(*at_site, "--dry-run", **key_of("S3", "S3")))["joining"] == "S6"
-        assert not (site.folder / "run/S4.pid").exists()
     assert "cannot use the changed" not in up.output
     site.here.stores[0].kill()
     await site.recovers()

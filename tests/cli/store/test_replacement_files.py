@@ -14,7 +14,6 @@ import pytest
 
 from tests.support.sites.settings_text import load_good, store_sections
 from threefold.cli.shared import store_reload
-from threefold.cli.shared.output import Output
 from threefold.cli.store import served_store
 from threefold.cli.store.options import ReplaceOptions
 from threefold.cli.store.replace_at_url import _Replacement
@@ -165,7 +164,7 @@ async def test_an_earlier_successor_that_joins_meanwhile_keeps_its_table_and_key
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-async def test_a_new_folder_gets_a_unit_and_belongs_to_the_user_of_the_services(tmp_path: Path, monkeypatch) -> None:
+def test_a_new_folder_belongs_to_the_user_of_the_services(tmp_path: Path, monkeypatch) -> None:
     folder, units, nobody = tmp_path / "dr", tmp_path / "units", pwd.getpwnam("nobody")
     folder.mkdir()
     settings, config = load_good(folder), folder / "threefold.toml"
@@ -175,11 +174,8 @@ async def test_a_new_folder_gets_a_unit_and_belongs_to_the_user_of_the_services(
         return install.plan_installation(system_services(read_folder(folder), [role], None), runtime, units)
 
     install.write_units(plan(ProcessRole.PROTECT))
-    for module in (unit_folder, served_store, sys.modules[_Replacement.__module__]):
+    for module in (unit_folder, sys.modules[_Replacement.__module__]):
         monkeypatch.setattr(module, "SYSTEM_UNITS", units)
-    monkeypatch.setattr(served_store, "lasting_python", lambda: runtime.python)
-    for name in ("systemctl", "remove_units", "check_access"):
-        monkeypatch.setattr(served_store, name, Mock())
     for name in ("S4_KEY", "S4_SECRET"):
         monkeypatch.setenv(name, "")
 
@@ -190,11 +186,10 @@ async def test_a_new_folder_gets_a_unit_and_belongs_to_the_user_of_the_services(
     )
     change_settings(config, with_successor(config, settings, table, keeps_old=True), secrets)
     home = Home(folder, load(config))
-    await served_store.start_serving(home, home.local_stores[0], owner, Output())
+    served_store.create_folder(home, home.local_stores[0], owner)
 
     unit = "threefold-stores-S4@crm.service"
-    assert plan(ProcessRole.STORES).changes == {unit: "unchanged"}
-    served_store.systemctl.assert_called_with("restart", "--no-block", unit)
+    assert plan(ProcessRole.STORES).changes == {unit: "new"}
     assert {each.stat().st_uid for each in (tmp_path / "disk").rglob("*")} == {nobody.pw_uid}
-    await served_store.stop_serving(home, "S4", Output())
-    served_store.remove_units.assert_called_once_with([unit])
+    monkeypatch.setattr(served_store, "deployment_of", lambda _: SimpleNamespace(services_replace_up=True))
+    assert served_store.serving_advice(home) == f"run `threefold service install {folder}`"

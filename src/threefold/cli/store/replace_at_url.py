@@ -12,6 +12,7 @@ filled instead, and keeps its name.
 
 from __future__ import annotations
 
+import asyncio
 import os
 import pwd
 from collections.abc import AsyncIterator
@@ -45,8 +46,10 @@ from threefold.host.init.settings_change import (
 )
 from threefold.host.systemd.account import check_reads, find_account
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.host.up.supervised_child import accepts_connections
 from threefold.kernel.disk.atomic_file import Owner, owner_of
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.remedy import Command
 from threefold.kernel.output.words import duration, size, together
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.toml_text import parse_toml
@@ -114,14 +117,10 @@ class _Replacement:
         known = next((each for each in candidates if is_address_of(each, self._url)), None)
         if is_done and known is None:
             raise self._not_found()
-        old = self._table(self._old)
-        is_folder = known.is_served_here if known else not ("://" in self._url or names_sftp(self._url))
-        if (is_folder or (old and old.is_served_here)) and not self._given.dry_run:
-            served_store.require_root_for_units(self._home)
         if known:
             execute(self._complete(known.name), self._output)
             return
-        served_store.refuse_unless_possible(self._home, is_folder=is_folder)
+        served_store.refuse_unless_possible(self._home, is_folder=not ("://" in self._url or names_sftp(self._url)))
         name = next_name(named.stores)
         new = read_new_store(self._settings, self._old, name, self._url, dialogue_of_process())
         execute(self._begin(new), self._output)
@@ -213,6 +212,11 @@ class _Replacement:
             raise BadInput(
                 f"the new store has the location of {others[0]}, which would hold both copies",
                 hint="give each store its own bucket or folder, preferably on another server",
+            )
+        if shared and new.store.is_served_here:  # its running server would serve the new data under the old name
+            up = Command("up", str(self._home.folder), "--new-store", self._old)
+            raise BadInput(
+                f"this is the folder of {self._old}", hint=f"to fill it again, stop Threefold, and run `{up}`"
             )
         return bool(shared)
 
@@ -334,11 +338,13 @@ class _Replacement:
             began = parts.clock.monotonic()
             if new.replaces:
                 now = await self._until_replaced(parts, new)
-            await served_store.stop_serving(self._home, self._old, self._output)
             finish_replacement(self._config, self._first_settings, self._old, name)
             if (earlier := named_stores(self._first_settings).joining) not in {"", name}:
                 finish_replacement(self._config, self._first_settings, earlier, name)
             seconds = parts.clock.monotonic() - began
+        if any(each.name == self._old and each.is_served_here for each in self._first_settings.store):
+            advice = served_store.serving_advice(self._home)
+            self._output.note(f"To end the storage server of {self._old}, {advice}.")
         self._given.settings = load(self._config)
         async with self._given.open("keys") as parts:
             written = await renew_sheet_and_file(parts, self._config, self._output)
@@ -352,10 +358,11 @@ class _Replacement:
         )
 
     async def _until_replaced(self, parts: Components, new: Store) -> Membership:
-        if new.is_served_here and new.name not in parts.membership.stores:
-            if self._table(self._old) is None:  # its server would serve the new data in the same folder
-                await served_store.stop_serving(self._home, self._old, self._output)
-            await served_store.start_serving(self._home, new, self._owner(), self._output)
+        is_new_folder = new.is_served_here and new.name not in parts.membership.stores
+        if is_new_folder and not accepts_connections(self._home.address(new))():
+            await asyncio.to_thread(served_store.create_folder, self._home, new, self._owner())
+            advice = served_store.serving_advice(self._home)
+            self._output.note(f"{new.name} needs its storage server: {advice}. This command waits for that.")
         now = await until_replaced(parts, named_stores(parts.settings), self._output)
         # During the switch, its address can have changed too late for the DRaaS server.
         found = await parts.all_stores[new.name].read(FORMAT)

@@ -12,7 +12,6 @@ from threefold.host.up import hand_over
 from threefold.host.up.guard import GuardKeeper
 from threefold.host.up.restarts import RestartCallbacks
 from threefold.host.up.servers import Servers
-from threefold.host.up.store_request import follow_store_requests
 from threefold.host.up.supervised_child import Child
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -39,7 +38,6 @@ async def run_until_stopped(
     _handle_signals(stop)
     unblock_stop_signals()
     beside = [asyncio.create_task(_give_up_servers(home, stack))]
-    beside.append(asyncio.create_task(follow_store_requests(stack, reports, SystemClock())))
     if guard:
         beside.append(asyncio.create_task(guard.keep_running()))
     stop_requested = asyncio.create_task(stop.wait())

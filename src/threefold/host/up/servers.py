@@ -133,24 +133,6 @@ class Servers:
             work = self._watchdog.run(partial(report, reports.warn)), limit_logs(log_files, self._clock)
             self._supervision = [asyncio.create_task(each) for each in work]
 
-    @property
-    def has_started_stores(self) -> bool:
-        """Whether the storage servers of the settings were started, which precedes the supervision."""
-        return bool(self._supervision)
-
-    async def add_store(self, store: LocalStore, reports: RestartCallbacks) -> None:
-        """Start the server of a store that has joined the settings, and restart it whenever it ends."""
-        await self._start_store(store)
-        self._keep_store(store, reports)
-
-    async def remove_store(self, name: str) -> None:
-        """Stop the server of a store that has left the settings, if there is one."""
-        if isinstance(self._kept.get(name), LocalStore):
-            await self.stop_process(name)
-            for each in (self.children, self._kept, self._restarts):
-                each.pop(name, None)
-            self.home.forget_process(name)
-
     async def _start_store(self, store: LocalStore) -> None:
         refuse_if_in_use(store.address, store.name)
         options = ["--data", str(self.home.storage(store.name)), "--listen", store.address]
