@@ -38,6 +38,7 @@ name = "shop"
 dsn = "host=pg"
 [keys]
 master = "file:none"
+wrapped = "file:none"
 [alerts]
 webhook = "file:hook"
 [[store]]
@@ -189,6 +190,12 @@ async def test_a_new_passphrase_outdates_it_and_an_unreadable_secret_does_not(co
     assert await _notes(config) == []
     assert record_new_opener(load(config))
     assert "the passphrase" in (await _notes(config))[0]
+
+
+async def test_a_system_without_a_passphrase_is_not_asked_for_a_file(config: Path) -> None:
+    config.write_text(SETTINGS.replace('wrapped = "file:none"', ""))
+    write_sheet(load(config), ServerFacts(17), SystemClock().now())
+    assert await _notes(config) == []
 
 
 def test_the_way_to_fetch_it_suits_a_user_of_sudo(config: Path, monkeypatch: pytest.MonkeyPatch) -> None:

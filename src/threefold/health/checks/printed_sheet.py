@@ -38,7 +38,8 @@ async def check_sheet(context: Context) -> list[Finding]:
         return _note(f"the printed recovery sheet is outdated: {together(of_sheet)} changed", "print a new one")
     if of_file:
         return _note(f"the recovery file is outdated: {together(of_file)} changed", "write a new one")
-    if of_file is None and not ownership_of(settings).is_declared:
+    has_passphrase = settings.keys.wrapped is not None  # nothing else would open a file
+    if of_file is None and has_passphrase and not ownership_of(settings).is_declared:
         return _note("there is no recovery file yet, with which a recovery takes one command", "write it")
     return []
 
