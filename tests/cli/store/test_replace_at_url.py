@@ -152,7 +152,7 @@ async def test_a_silent_store_and_then_its_reinstalled_successor_are_replaced(si
         assert (await site.replace("S2", url_of(nas)))["stage"] == "replaced"
 
         nas.kill()
-        shutil.rmtree(nas.folder / "dr")
+        (nas.folder / "dr").rename(nas.folder / "before")
         nas.change_host_key()
         assert (await site.replace("S4", url_of(nas), S5_KEY=str(nas.key_file)))["stores"] == ["S1", "S3", "S5"]
         assert site.config.read_text().count("# a comment of the user") == 3
