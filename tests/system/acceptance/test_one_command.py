@@ -134,8 +134,9 @@ async def test_the_file_brings_a_site_back_twice_despite_interruptions(place: Pa
         # The application's package has made a file of its own. The command is killed after each step.
         site.uploads.mkdir()
         (site.uploads / "a").write_text("of the package")
-        steps = [(place / "dr").exists, (place / "data").exists, lambda: read_marker(place / "data").finished]
-        for is_reached in steps:
+        data = place / "data"
+        steps = [(place / "dr").exists, data.exists, lambda: postmaster_of(data), lambda: read_marker(data).finished]
+        for is_reached in steps:  # PostgreSQL outlives the third run
             killed = _start(site, *options, "--yes")
             await until(lambda: is_reached() or killed.code is not None, "a step")  # noqa: B023
             assert killed.code is None, killed.output

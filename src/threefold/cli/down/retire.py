@@ -78,7 +78,7 @@ def retire(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     lines += [f"Stopped: {', '.join(stopped)}."] if stopped else []
 
     admin = ["--admin", given.admin] if given.admin else []
-    output.result(
+    output.report(
         {"folder": home.folder, "retired": True, "rejected_roles": rejected, "stopped": stopped, "removed": removed},
         "[bold]This machine is retired.[/] Its applications cannot save, also after a reboot.",
         *lines,

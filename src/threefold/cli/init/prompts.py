@@ -37,7 +37,8 @@ class TerminalDialogue(Dialogue):
                 signal.signal(signal.SIGINT, handler)
 
     def say(self, text: str) -> None:
-        sys.stderr.write(f"{wrapped(text)}\n")
+        for line in text.split("\n"):  # an indented line is a command or a path, to be copied as it is
+            sys.stderr.write(f"{line if line.startswith('  ') else wrapped(line)}\n")
 
 
 def dialogue_of_process() -> Dialogue:

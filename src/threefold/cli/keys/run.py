@@ -52,7 +52,7 @@ async def split(given: SplitOptions) -> None:
         work = rewrap.Rewrap(parts.all_stores, parts.keyring, output.note)
         await work.run([new_split.opener], rewrap.of_kind(wrapped_copies, new_split.opener))
     facts = {"split": new_split.opener.split, "to": given.to, "needed": 2, "of": 3, **_facts(parts.keyring)}
-    output.result(
+    output.report(
         facts,
         f"Any two shares of splitting {new_split.opener.split} open the key, on every store.",
         *_file_is_outdated(given.settings),
@@ -89,7 +89,7 @@ async def _prepare_key(given: RotateOptions) -> None:
         await rewrap.Rewrap(parts.all_stores, keyring, output.note).run(openers, wrapped_copies)
         _update_wrapped_file(settings, keyring, openers)
     facts = {"prepared": keyring.newest, "in_force": keyring.key_id, "file": path}
-    output.result(
+    output.report(
         facts,
         f"Key [bold]{keyring.newest}[/] is prepared: it is stored in {path}, and wrapped in every store.\n"
         f"No data is encrypted with it yet. Copy {path} to every host that has one (the second DRaaS server, the other "
@@ -153,7 +153,7 @@ async def _change_passphrase(given: RotateOptions) -> None:
         work = rewrap.Rewrap(parts.all_stores, parts.keyring, output.note)
         await work.run([phrase], rewrap.of_kind(wrapped_copies, phrase))
         _update_wrapped_file(settings, parts.keyring, [phrase])
-    output.result(
+    output.report(
         _facts(parts.keyring),
         f"The new passphrase opens key {parts.keyring.newest} on every store; the old one no longer works there.\n"
         "The old passphrase still opens old copies of the wrapped key. If one may have been copied, change the key: "
@@ -166,7 +166,7 @@ def _file_is_outdated(settings: Settings) -> list[str]:
     """Record that the recovery file does not open with the new passphrase or shares, and return the advice."""
     if not record_new_opener(settings):
         return []
-    return ["Your recovery file still opens as before. Destroy it, and fetch a new one: threefold keys sheet"]
+    return ["Your recovery file is outdated by this change. Destroy it, and write a new one:  threefold keys sheet"]
 
 
 async def verify(given: KeysVerifyOptions) -> None:

@@ -41,6 +41,7 @@ from threefold.host.init.from_stores.waiting_settings import waiting_settings
 from threefold.host.recovering.machine_plan import WholeRecovery, make_way, plan_machine
 from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.recovering.recovery_steps import RecoveryOutcome, resume_finished, take_recovery_steps
+from threefold.host.systemd.database_service import stop_server
 from threefold.host.systemd.systemctl import systemctl
 from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files
@@ -64,7 +65,7 @@ from threefold.settings.silent_stores import forget_silent, mark_silent, still_s
 
 _NOT_FOR_OWN_DATABASE: Final = ("history", "snapshot", "into", "port", "no_files", "from_store", "reuse")
 _OLD_SERVER: Final = "Keep the old server off. If it has survived, retire it: docs/howto/old-machine-is-back.md"
-_WAIT_FOR_UP: Final = "Start the application when `threefold up`, which now follows, says that it is protected."
+_WAIT_FOR_UP: Final = "Start the application when `threefold up`, which now follows, has printed the state."
 
 
 def recover_whole(given: RecoverOptions, file: Path | None, folder: Path) -> None:
@@ -221,9 +222,8 @@ class _WholeRun:
                 plan_machine(parts, self._record.owners, self._into, self._port), estimate_from_stores(parts)
             )
         self._server = plan.server
-        how = "starts again, as services of systemd"
-        if not self._has_services:
-            how = "starts again; this command then goes on as `threefold up`"
+        how = "starts again" if self._given.to == "latest" else "starts after a new snapshot, which adds to the time"
+        how += ", as services of systemd" if self._has_services else "; this command then goes on as `threefold up`"
         return PlanView(
             given=self._given,
             settings=self._settings,
@@ -257,6 +257,8 @@ class _WholeRun:
         listening = ["listen_addresses=*"] * self._server.listens_everywhere
         chosen |= {"config": self._config, "into": self._into, "port": self._port, "start": True, "production": True}
         chosen |= {"setting": [*listening, *(self._given.setting or ())], "passphrase_file": None, "share_file": None}
+        if not (self._has_services or self._why_unprotected()):  # `up` can follow only when all files are back
+            chosen["files_later"] = False
         return RecoverOptions(**chosen, output=self._output)
 
     def _recover(self, earlier: Marker) -> None:
@@ -292,6 +294,9 @@ class _WholeRun:
         self, given: RecoverOptions, order: RecoveryOrder, terminal: RecoveryTerminal, earlier: Marker
     ) -> None:
         """Restore the database and the files, or only start the server if the ``earlier`` run has completed both."""
+        if read_marker(self._into).is_unfinished:  # the server of a killed run has outlived it
+            with sole_recovery(self._into):
+                await stop_server(self._into, SystemClock())
         steps = partial(take_recovery_steps, order, given.open("recover"), terminal)
         if earlier.finished and not earlier.files:
             superuser = self._server.superuser

@@ -96,6 +96,8 @@ class PlanView:
 
     def _warnings(self) -> Iterator[str]:
         plan = self.plan
+        if self.given.to != "latest":
+            yield f"What was saved after {self.given.to} is left out. The stores keep it for a later look."
         if plan.missing_users:
             yield (
                 f"This machine has no user {together(plan.missing_users)}, who owned the files. Install the "

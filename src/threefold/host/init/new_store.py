@@ -109,7 +109,7 @@ def read_new_store(settings: Settings, old: str, name: str, text: str, dialogue:
 def _key_advice(settings: Settings, old: str) -> str:
     """Say where to get an SSH key: after a recovery, the only ones are in the folder of the settings."""
     lines = ["The new server must accept an SSH key or a password. To make a key:", f"  {_NEW_SSH_KEY}"]
-    lines += ["Then add the line in store-key.pub to ~/.ssh/authorized_keys on that server."]
+    lines += ["Then prepare that server with the line in store-key.pub, as on the manual's page Install."]
     for store in settings.store:
         if store.name != old and store.private_key and store.private_key.startswith("file:"):
             file = settings.path(Path(store.private_key.removeprefix("file:"))).absolute()

@@ -166,20 +166,20 @@ async def _restart(name: str, folder: Path, clock: Clock) -> None:
     """Stop the server, and let the unit start it. After a failure, no server runs."""
     port = port_of(folder)
     try:
-        await _stop(folder, clock)
+        await stop_server(folder, clock)
         await asyncio.to_thread(systemctl, "restart", name)
         started = await _started(name, folder, clock)
         if started.port != port:
             raise ThreefoldError(f"{name} starts PostgreSQL on port {started.port}, not {port}")
     except BaseException as error:
         _try("stop", name)
-        await _stop(folder, clock)
+        await stop_server(folder, clock)
         if isinstance(error, ThreefoldError):
             raise ThreefoldError(error.message, hint=f"see journalctl -u {name}") from None
         raise
 
 
-async def _stop(folder: Path, clock: Clock) -> None:
+async def stop_server(folder: Path, clock: Clock) -> None:
     """A fast shutdown, without a time limit: its checkpoint writes all that the replay has changed."""
     if running := postmaster_of(folder):
         with suppress(ProcessLookupError):

@@ -562,6 +562,7 @@ class _FilesRecovery:
         """Write the state of the files' recovery into the data folder's marker; None says that nothing remains."""
         with disk_errors(self._request.data_dir), editing_marker(self._request.data_dir) as marker:
             marker.files = record
+            marker.moment = self._record.moment  # a recovery that was killed, but used, has not written it
 
 
 def _selection_digest(catalogue: Catalogue, moment: Moment) -> str:
