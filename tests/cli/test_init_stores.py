@@ -62,7 +62,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
 
     def run(*stores: str) -> dict[str, Any]:
         init(InitOptions(folder=tmp_path / "dr", database="crm", store=list(stores), port=free_port(3), as_json=True))
-        return json.loads(capsys.readouterr().out)
+        return json.loads(capsys.readouterr().out.splitlines()[-1])
 
     return run
 
