@@ -133,7 +133,7 @@ async def test_a_snapshot_that_only_one_store_has_is_replaced_before_up_reports(
         async with here.up("dr", *ADMIN) as up:
             said = unwrapped(up.output)
             assert "People can work meanwhile" in said
-            assert said.index("making commits wait") < said.index("only one store has parts")
+            assert "only one store has parts" in said.partition("making commits wait")[2]
             assert await site.snapshot_timelines("dr") == [1, 2]
 
 
