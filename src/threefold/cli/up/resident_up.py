@@ -10,6 +10,7 @@ import asyncio
 import json
 import os
 import pickle
+import shlex
 import signal
 import subprocess
 import sys
@@ -20,6 +21,7 @@ from functools import partial
 from typing import Final
 
 import psutil
+from rich.markup import escape
 
 from threefold.cli.shared.invocation import invocation, use_settings
 from threefold.cli.shared.output import Output
@@ -127,9 +129,11 @@ def _report_end(state: UpState) -> None:
         report_hand_over(state.output)
         return
     facts = {"stopped": True, "commits_wait": None}
-    lines = [
-        "Threefold is stopped. Whether commits wait now is unknown.",
-        "  the state and the next steps:  threefold status",
+    folder = escape(shlex.quote(str(state.home.folder)))
+    lines = [  # for settings that cannot be read, with which `status` would not help either
+        "Threefold is stopped. Whether commits wait now is unknown. Only if this machine is still production:",
+        f"  to protect again:       threefold up {folder}",
+        f"  to take the wait back:  threefold down {folder} --release",
     ]
     command = python_command("threefold.cli.up.stopped", str(state.home.folder), flags=["-P"])
     with suppress(OSError, ValueError), start_child(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
