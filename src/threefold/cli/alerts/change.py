@@ -98,7 +98,7 @@ def set_alerts(given: SetOptions) -> None:
         given.output.warn("faults is false in the settings: only mass changes are reported")
     with suppress(ThreefoldError):  # this user may lack the key file; `status` then says it
         if file_changes(settings, keyring_from(settings)):
-            lines.append("Your recovery file lacks these addresses. To write a new one:  threefold keys sheet")
+            lines.append("Your recovery file is outdated. To write a new one:  threefold keys sheet")
     given.output.report({"changed": list(chosen.alerts_keys())} | receiver_facts(reasons), *lines)
     if any(reasons.values()):
         raise Unavailable(

@@ -69,7 +69,7 @@ _WAIT_FOR_UP: Final = "Start the application when `threefold up`, which now foll
 
 
 def recover_whole(given: RecoverOptions, file: Path | None, folder: Path) -> None:
-    """Recover with this file into the settings' ``folder``. A folder whose plan was agreed needs no file any more."""
+    """Recover with this file into the settings' ``folder``. Once the plan is agreed, the file is not needed."""
     with sole_recovery(folder):
         _remove_unless_agreed(folder)  # the stores may have newer settings by now
     record = WholeRecovery.of(folder)
@@ -133,7 +133,7 @@ def _make_folder(given: RecoverOptions, file: Path, folder: Path) -> tuple[Whole
 
 
 def _complete_folder(given: RecoverOptions, made: Made) -> None:
-    """Ask for the secrets that an outdated file lacks. Later, nobody may be watching."""
+    """Ask for the secrets that an outdated file lacks. Later steps may run unattended."""
     config, output = made.settings.folder / local_files.SETTINGS, given.output
     waiting = {each.off for each in waiting_settings(config)}
     if others := [each for each in made.held if each.paths not in waiting and each.may_use]:

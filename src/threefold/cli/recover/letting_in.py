@@ -56,7 +56,7 @@ class UpCall:
         """Run the command until systemd has taken over, and start the application unless there is an ``obstacle``.
 
         Its ``services`` start as soon as commits wait for the stores: the command then only measures and reports, or
-        takes a snapshot that nobody has to wait for. Raises ThreefoldError.
+        takes a snapshot during which people can work. Raises ThreefoldError.
         """
         up = in_own_thread(self._run)
         while not (wait([up], _POLL_S).done or self._commits_wait()):
