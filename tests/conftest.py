@@ -95,6 +95,16 @@ forked.install()
 
 
 @pytest.fixture(autouse=True)
+def _own_variables() -> Iterator[None]:
+    """The product sets environment variables, such as a store's key. The next test must not find them."""
+    before = dict(os.environ)
+    yield
+    for name in os.environ.keys() - before.keys() - {"PYTEST_CURRENT_TEST"}:
+        del os.environ[name]
+    os.environ.update(before)
+
+
+@pytest.fixture(autouse=True)
 def _free_line() -> None:
     """A process remembers its line's delay and rate for a while, which must not lengthen the next test's limits."""
     if module := sys.modules.get("threefold.storage.stores.connection_observer"):
