@@ -3,9 +3,6 @@
 That snapshot is the *base*. It serves if the log leads from it to the database, across the recovery's new timeline. A
 second recovery then restores the same snapshot, and replays the log of both timelines. Prune keeps all of that, because
 it is the newest usable snapshot.
-
-`base_in_stores` reads the facts once the DRaaS server leads for the database. `expected_base` predicts them for the
-estimate of a recovery. No safety decision uses the prediction.
 """
 
 from __future__ import annotations
@@ -18,8 +15,7 @@ from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.majority import QUORUM
 from threefold.protect.reports.lost_data import DATABASE, read_integrity
 from threefold.protect.snapshot.needed_log import SnapshotLog
-from threefold.recover.plan.recovery_log import LogExtent
-from threefold.recover.plan.replay_plan import ReplayPlan, choose, usable_snapshots
+from threefold.recover.plan.replay_plan import choose, usable_snapshots
 from threefold.recover.plan.targets import Latest
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.vault import pack as packs
@@ -42,17 +38,6 @@ class StoredBase(StrEnum):
         return self in {StoredBase.CURRENT, StoredBase.INHERITED}
 
 
-def expected_base(plan: ReplayPlan, newest: LogExtent, *, rebuilds_indexes: bool = False) -> StoredBase:
-    """Predict the base after the recovery of ``plan``. ``newest`` is the newest part of the log.
-
-    A recovery that leaves out WAL of the log begins a new part, which has no snapshot. The checkpoints of a rebuild of
-    indexes usually remove the WAL that the log needs next, with the same effect. `copies_of` tells whether an inherited
-    base is on two stores.
-    """
-    is_whole_log = plan.snapshot.part == newest.part and (isinstance(plan.target, Latest) or plan.idle)
-    return StoredBase.INHERITED if is_whole_log and not rebuilds_indexes else StoredBase.MISSING
-
-
 async def base_in_stores(vault: Vault, extent: Extent, catalogue: SnapshotCatalogue) -> StoredBase:
     """Find out what a recovery of the log's end would begin with. Raises Unavailable."""
     usable = usable_snapshots(catalogue.summaries, extent)
@@ -64,7 +49,7 @@ async def base_in_stores(vault: Vault, extent: Extent, catalogue: SnapshotCatalo
     integrity = await read_integrity(vault.stores, vault.keyring)
     if original(snapshot.id) in integrity.of(DATABASE).snapshots:
         return StoredBase.MISSING
-    copies = min(len(catalogue.found_on[snapshot.id]), await copies_of(vault, extent, snapshot))
+    copies = min(len(catalogue.found_on[snapshot.id]), await _copies_of(vault, extent, snapshot))
     if copies >= QUORUM:
         return StoredBase.INHERITED
     return StoredBase.ONE_COPY if copies else StoredBase.MISSING
@@ -75,7 +60,7 @@ def has_own_snapshot(snapshots: Sequence[Summary], part: int, timeline: int) -> 
     return any((each.part, each.timeline) == (part, timeline) for each in snapshots)
 
 
-async def copies_of(vault: Vault, extent: Extent, snapshot: Summary) -> int:
+async def _copies_of(vault: Vault, extent: Extent, snapshot: Summary) -> int:
     """Count the stores that show the rarest pack of a snapshot, or the rarest segment after it. Raises Unavailable.
 
     The entries after the last segment are left out: a new leader copies them to a second store when it takes over.
