@@ -149,6 +149,7 @@ async def test_a_silent_store_and_then_its_reinstalled_successor_are_replaced(si
         assert (done["stores"], site.names) == (["S1", "S3", "S4"], ["S1", "S4", "S3"])
         assert nas.host_key in Path(done["sheet"]).read_text()
         assert Path(done["recovery_file"]).exists()
+        assert (await site.run("status"))["protected"]
         assert (await site.replace("S2", url_of(nas)))["stage"] == "replaced"
 
         nas.kill()
@@ -161,6 +162,7 @@ async def test_a_silent_store_and_then_its_reinstalled_successor_are_replaced(si
 
         (nas.folder / "dr").rename(nas.folder / "lost")  # at once, because Threefold writes there
         assert (await site.replace("S5", url_of(nas), S6_KEY=str(nas.key_file)))["stage"] == "refilled"
+    print(up.output)
     assert "cannot use the changed" not in up.output
     assert up.output.count("standby=threefold_files") <= 5, "the agent starts at most twice for a replacement"
     site.here.stores[0].kill()

@@ -56,6 +56,7 @@ from threefold.kernel.parsing.toml_text import parse_toml
 from threefold.protect.components import Components
 from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, membership_in_log
+from threefold.protect.reports.files_beacon import AgentStatus, find_agent
 from threefold.protect.reports.leader_beacon import SILENCE_S
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.home import Home
@@ -74,6 +75,8 @@ from threefold.storage.stores.sftp.host_keys import fingerprints_of
 from threefold.storage.stores.store import ObjectStore, Unknown, Unmarked
 
 _POLL_S: Final = 2.0
+_AGENT_POLL_S: Final = 0.5
+_AGENT_START_S: Final = 30.0
 
 
 def replace(given: ReplaceOptions) -> None:
@@ -348,6 +351,7 @@ class _Replacement:
         self._given.settings = load(self._config)
         async with self._given.open("keys") as parts:
             written = await renew_sheet_and_file(parts, self._config, self._output)
+            await _until_agents_follow(parts, now)
         facts = {"stage": "replaced", "stores": list(now.stores), "generation": now.generation}
         self._output.report(
             facts | {"seconds": round(seconds, 1), "sheet": written.sheet, "recovery_file": written.file},
@@ -374,6 +378,22 @@ class _Replacement:
                 hint=f"{deployment_of(self._settings).restart_advice()}; then run this command again",
             )
         return now
+
+
+async def _until_agents_follow(parts: Components, now: Membership) -> None:
+    """Wait a while for the files agents, which start again for the new stores. Until then, saves wait for them."""
+    deadline = parts.clock.monotonic() + _AGENT_START_S
+    for standby in parts.settings.files_standbys:
+        while parts.clock.monotonic() < deadline:
+            agent, _ = await find_agent(parts.stores, parts.keyring, standby)
+            if agent is None or _confirms_with(agent, now):
+                break
+            await parts.clock.sleep(_AGENT_POLL_S)
+
+
+def _confirms_with(agent: AgentStatus, now: Membership) -> bool:
+    is_ready = agent.state == "running" and not any(each.starting for each in agent.sets)
+    return is_ready and agent.generation >= now.generation
 
 
 @asynccontextmanager

@@ -127,6 +127,8 @@ class AgentStatus:
 
     While uploads take long, ``line_rate`` has their bytes per second to all stores together. ``awaited_bytes`` have to
     cross the line before the waiting commits return, both copies counted. Both are 0 unless bytes arrive.
+
+    ``generation`` is that of the membership with which the agent has started.
     """
 
     standby: str
@@ -139,6 +141,7 @@ class AgentStatus:
     stored_to: str = ""
     awaited_bytes: int = 0
     line_rate: int = 0
+    generation: int = 0
 
 
 BeaconSeen = tuple[AgentStatus | None, bool]  # as `find_agent` returns it

@@ -94,7 +94,8 @@ class Agent:
     """Protects the sets that share one standby name, and confirms WAL to the primary for all of them together.
 
     ``where`` is asked before each connection for the primary's address, and ``report`` receives the events for the log.
-    The agent of a system that ``is_frugal`` (storage/terms.py) publishes its statistics less often.
+    The agent of a system that ``is_frugal`` (storage/terms.py) publishes its statistics less often. ``generation`` is
+    that of the stores' membership.
     """
 
     def __init__(
@@ -105,6 +106,7 @@ class Agent:
         *,
         report: Report = log_event,
         is_frugal: bool = False,
+        generation: int = 0,
     ) -> None:
         """Prepare to protect ``sets``, of which there must be at least one, without connecting to the primary."""
         self._standby = standby
@@ -113,6 +115,7 @@ class Agent:
         self._clock = self._stores.clock
         self._where = where
         self._statistics_period_s = SPARSE_BEACON_S if is_frugal else _BEACON_PERIOD_S
+        self._generation = generation
         self._report = report
         self._conditions = {each.name: SetObservations(each.location) for each in sets}
         self._keepers: dict[str, Keeper] = {}
@@ -191,6 +194,7 @@ class Agent:
             stored_to=stored_to,
             awaited_bytes=self._line.awaited_bytes,
             line_rate=self._line.rate,
+            generation=self._generation,
         )
 
     def _set_status(self, each: ProtectedSet) -> SetStatus:

@@ -87,7 +87,8 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
         for one, each in zip(protected, sets, strict=True)
     ]
     frugal = is_frugal(terms_of(settings), is_async=settings.system.durability == "async")
-    return Agent(sets[0].standby, protected, partial(_unless_held, where, parts, protected), is_frugal=frugal)
+    where = partial(_unless_held, where, parts, protected)
+    return Agent(sets[0].standby, protected, where, is_frugal=frugal, generation=parts.membership.generation)
 
 
 async def _unless_held(where: Where, parts: Components, sets: Sequence[ProtectedSet]) -> str | None:
