@@ -162,7 +162,7 @@ async def test_a_silent_store_and_then_its_reinstalled_successor_are_replaced(si
 
         (nas.folder / "dr").rename(nas.folder / "lost")  # at once, because Threefold writes there
         assert (await site.replace("S5", url_of(nas), S6_KEY=str(nas.key_file)))["stage"] == "refilled"
-    print(up.output)
+    assert "reason='Threefold was stopped'" not in up.output
     assert "cannot use the changed" not in up.output
     assert up.output.count("standby=threefold_files") <= 5, "the agent starts at most twice for a replacement"
     site.here.stores[0].kill()

@@ -8,6 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.monitoring.simulation import KEYRING, NAMES, WAITING, Node, World, world
+from tests.support.statuses import status_of
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import outlast
 from threefold.features.drill.drill_health import DRILLS
@@ -205,3 +206,14 @@ async def test_a_standby_that_does_not_replay_is_reported_once(world) -> None:
     assert await messages(20, ready=False) + await messages(60, ready=True) == [], "a restart is no fault"
     assert await messages(120, ready=False) == ["standby/cloud began"]
     assert await messages(120, ready=True) == ["standby/cloud ended"]
+
+
+@pytest.mark.parametrize(("leads", "said"), [(True, "is starting"), (False, "was stopped")])
+async def test_a_leader_that_starts_again_for_other_stores_was_not_stopped(
+    world: World, leads: bool, said: str
+) -> None:
+    monitor = Node(world, leads=leads).monitor
+    await world.after(10)
+    monitor.forget_observations()
+    monitor.feed.read({"S1": replace(status_of().leader, state="stopped")}, world.clock.monotonic(), certain=True)
+    assert said in monitor.not_protecting()

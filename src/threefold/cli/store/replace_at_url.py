@@ -58,6 +58,7 @@ from threefold.protect.guard.guard_wiring import refuse_on_copy
 from threefold.protect.leader.store_replacement import HAS_LOG_HINT, membership_in_log
 from threefold.protect.reports.files_beacon import AgentStatus, find_agent
 from threefold.protect.reports.leader_beacon import SILENCE_S
+from threefold.protect.reports.wake_up import current_leader
 from threefold.settings.deployment_reader import deployment_of
 from threefold.settings.home import Home
 from threefold.settings.no_credentials import how_to_give, lacks_credentials, replace_command
@@ -75,8 +76,8 @@ from threefold.storage.stores.sftp.host_keys import fingerprints_of
 from threefold.storage.stores.store import ObjectStore, Unknown, Unmarked
 
 _POLL_S: Final = 2.0
-_AGENT_POLL_S: Final = 0.5
-_AGENT_START_S: Final = 30.0
+_RESTART_POLL_S: Final = 0.5
+_RESTART_S: Final = 30.0
 
 
 def replace(given: ReplaceOptions) -> None:
@@ -339,8 +340,10 @@ class _Replacement:
                 self._output.report(planned, f"This would finish replacing {self._old} by {name}. Nothing was changed.")
                 return
             began = parts.clock.monotonic()
+            leader = None
             if new.replaces:
                 now = await self._until_replaced(parts, new)
+                leader = await current_leader(parts.all_stores, parts.keyring, parts.clock)
             finish_replacement(self._config, self._first_settings, self._old, name)
             if (earlier := named_stores(self._first_settings).joining) not in {"", name}:
                 finish_replacement(self._config, self._first_settings, earlier, name)
@@ -351,7 +354,7 @@ class _Replacement:
         self._given.settings = load(self._config)
         async with self._given.open("keys") as parts:
             written = await renew_sheet_and_file(parts, self._config, self._output)
-            await _until_agents_follow(parts, now)
+            await _until_saves_go_on(parts, now, leader.epoch if leader else 0)
         facts = {"stage": "replaced", "stores": list(now.stores), "generation": now.generation}
         self._output.report(
             facts | {"seconds": round(seconds, 1), "sheet": written.sheet, "recovery_file": written.file},
@@ -380,15 +383,20 @@ class _Replacement:
         return now
 
 
-async def _until_agents_follow(parts: Components, now: Membership) -> None:
-    """Wait a while for the files agents, which start again for the new stores. Until then, saves wait for them."""
-    deadline = parts.clock.monotonic() + _AGENT_START_S
-    for standby in parts.settings.files_standbys:
-        while parts.clock.monotonic() < deadline:
-            agent, _ = await find_agent(parts.stores, parts.keyring, standby)
-            if agent is None or _confirms_with(agent, now):
-                break
-            await parts.clock.sleep(_AGENT_POLL_S)
+async def _until_saves_go_on(parts: Components, now: Membership, epoch: int) -> None:
+    """Wait a while for the DRaaS server and the files agents, which start again with the final settings.
+
+    ``epoch`` is the last one with the earlier settings.
+    """
+    stores, keyring, clock = parts.stores, parts.keyring, parts.clock
+    deadline = clock.monotonic() + _RESTART_S
+    while epoch and clock.monotonic() < deadline:
+        leader = await current_leader(stores, keyring, clock)
+        agents = [(await find_agent(stores, keyring, each))[0] for each in parts.settings.files_standbys]
+        has_leader = leader is not None and leader.epoch > epoch and leader.state == "streaming"
+        if has_leader and all(_confirms_with(each, now) for each in agents if each):
+            return
+        await clock.sleep(_RESTART_POLL_S)
 
 
 def _confirms_with(agent: AgentStatus, now: Membership) -> bool:

@@ -9,6 +9,7 @@ from typing import Final
 from threefold.health.rules.judgement import Core, Health, Surroundings, judge
 from threefold.health.rules.protection import (
     SERVER_SILENT,
+    SERVER_STARTING,
     SERVER_STOPPED,
     Assessment,
     Commits,
@@ -131,7 +132,7 @@ def _without_leader(feed: LeaderFeed, now: float, failure: WorkFailure | None) -
     cause = failure if failure and failure.protects else None
     status = feed.current(now)
     if feed.status is not None and feed.status.state == "stopped":
-        return _explained(SERVER_STOPPED, cause)
+        return _explained(SERVER_STARTING if feed.follows_own_stop and not feed.has_led else SERVER_STOPPED, cause)
     if feed.is_silent(now):
         return _explained(SERVER_SILENT, cause)
     if status is None or _precedes_first_write(status):

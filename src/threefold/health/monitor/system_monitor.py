@@ -153,7 +153,9 @@ class SystemMonitor:
 
     def forget_observations(self) -> None:
         """Discard what was read from the stores, before a change to other stores that may hold another log."""
+        has_led = self.feed.has_led or self.feed.follows_own_stop
         self.feed = LeaderFeed()
+        self.feed.follows_own_stop = has_led
         self.facts = FactCache(self._clock)
         self._losses = LossWatch(self.features.losses, self._report)
         self._erased = None

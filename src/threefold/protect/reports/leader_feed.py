@@ -26,6 +26,7 @@ class LeaderFeed:
     def __init__(self) -> None:
         self.status: LeaderStatus | None = None
         self.has_led = False  # this process has been the leader
+        self.follows_own_stop = False  # this process has stopped leading, only to start again with other stores
         self.commit_wait = Histogram()
         self.line = LineMeter()
         self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
