@@ -18,7 +18,7 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.features import FeatureGate
 from threefold.kernel.majority import QUORUM, STORES
-from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait, first_to_end
 from threefold.postgres.binaries import Binaries, find_binaries
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
@@ -145,13 +145,8 @@ async def _first_membership(parts: Components, named: ConfiguredStores) -> Membe
     if len(stores) <= STORES:
         return await read_membership(stores, parts.keyring, parts.clock)
     staying = {name: store for name, store in stores.items() if name not in {named.leaving, named.joining}}
-    of_all = asyncio.create_task(read_membership(stores, parts.keyring, parts.clock))
-    of_staying = asyncio.create_task(Driver(staying, parts.clock).run(newest_announcement(staying, parts.keyring)))
-    try:
-        await asyncio.wait({of_all, of_staying}, return_when=asyncio.FIRST_COMPLETED)
-        return of_all.result() if of_all.done() else of_staying.result()
-    finally:
-        await cancel_and_wait(of_all, of_staying)
+    of_staying = Driver(staying, parts.clock).run(newest_announcement(staying, parts.keyring))
+    return await first_to_end(read_membership(stores, parts.keyring, parts.clock), of_staying)
 
 
 async def read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:

@@ -26,7 +26,7 @@ from threefold.kernel.crypto.keys import REPLACE_HINT
 from threefold.kernel.errors import BadInput, ThreefoldError, UnknownMasterKey
 from threefold.kernel.machine.malloc import return_large_blocks
 from threefold.kernel.majority import STORES
-from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import first_to_end
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts, read_membership, site_of
 from threefold.protect.files.storing.files_agent import Agent
@@ -97,16 +97,8 @@ async def _until_change(agent: Agent, parts: Components, reload: SettingsReload)
         while not _needs_start(newest, parts):
             newest = await reload.wait(newest, lambda: True, partial(with_tested_logins, parts))
 
-    tasks = [
-        asyncio.create_task(each) for each in (follow_settings(), _work(agent, parts), _keys(parts), _members(parts))
-    ]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-        return newest
-    finally:
-        await cancel_and_wait(*tasks)
+    await first_to_end(_work(agent, parts), _keys(parts), _members(parts), follow_settings())
+    return newest
 
 
 async def _work(agent: Agent, parts: Components) -> None:
@@ -153,7 +145,7 @@ async def _keys(parts: Components) -> None:
 async def _members(parts: Components) -> None:
     """Return when a replacement has ended. Its beginning is left to the leader, which fences the agent anyway.
 
-    Commits wait for each start of the agent, so two starts must not follow each other at once.
+    Commits wait for each start of the agent, so one start must not directly follow another.
     """
     if parts.membership.is_joint:
         await parts.clock.sleep(_MEMBERS_INTERVAL_S)

@@ -23,7 +23,7 @@ from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.output.words import exact_duration
 from threefold.kernel.process import log_format
 from threefold.kernel.process.child_process import python_command, start_child_async
-from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait, first_to_end
 from threefold.kernel.report import log_event
 from threefold.protect.guard.folder import DETACHED, GuardFolder, knowledge_from
 from threefold.protect.guard.guard_session import GuardSession
@@ -197,12 +197,9 @@ class RecorderProcess:
         child = await start_child_async([*CHILD, "record"], stdin=pipe, stdout=pipe, start_new_session=True)
         if child.stdin is None or child.stdout is None:
             raise OSError("it has no pipes")
-        tasks = [asyncio.create_task(each) for each in (self._send(child.stdin, plan), self._receive(child.stdout))]
         try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-            done.pop().result()
+            await first_to_end(self._send(child.stdin, plan), self._receive(child.stdout))
         finally:
-            await cancel_and_wait(*tasks)
             # Commits wait beyond the limit for the first attempt. Changed settings must not cause that wait again.
             continues = self._order is not None and self.plan is not plan and self.plan.dsn == plan.dsn
             self.news, self.has_tried = None, self.has_tried and continues

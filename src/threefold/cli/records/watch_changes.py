@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from contextlib import suppress
 from functools import cache, partial
@@ -22,7 +21,7 @@ from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.machine.malloc import return_large_blocks
-from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import first_to_end
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts
 from threefold.protect.guard.guard_wiring import guard_files
@@ -59,24 +58,14 @@ async def _watch(given: WatchOptions, health: WatchHealth) -> None:
             health.trouble = ""
         try:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
-                watching = _watch_unless_replaced(_setup(parts, given), health, settings)
+                # The log of a replaced machine is production's, whose watcher reports its changes.
+                watching = first_to_end(watch_log(_setup(parts, given), health), _until(settings, is_replaced=True))
                 await StoreReload(given.config, settings).run(watching, parts)
         except Unavailable as error:
             log_event("cannot check for mass changes", level="warning", **error.for_log())
             await SystemClock().sleep(settings.alerts.interval.total_seconds())
         with suppress(BadInput):  # the file may be in an editor
             settings = load(given.config)
-
-
-async def _watch_unless_replaced(setup: WatchSetup, health: WatchHealth, settings: Settings) -> None:
-    """Watch until this machine is replaced. The log is then production's, whose watcher reports its changes."""
-    tasks = [asyncio.create_task(each) for each in (watch_log(setup, health), _until(settings, is_replaced=True))]
-    try:
-        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        for task in done:
-            task.result()
-    finally:
-        await cancel_and_wait(*tasks)
 
 
 async def _until(settings: Settings, *, is_replaced: bool) -> None:

@@ -19,7 +19,7 @@ from math import inf
 from typing import Final
 
 from threefold.kernel.errors import Fenced, Refused, Unavailable
-from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.process.tasks import cancel_and_wait, first_to_end
 from threefold.protect.leader.election import TakeoverTimeouts
 from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.leader_loop import LeaderLoop
@@ -134,14 +134,7 @@ async def protect(
     Retries for as long as the primary or the stores do not answer. Raises Fenced, Refused or BadInput.
     """
     server = _Server(deps, read_active_site, wrapped_key, waits=waits, stays=stays or waits)
-    work = asyncio.create_task(server.run(take_over=take_over, overrule=take_over and not reopened))
-    stopping = asyncio.create_task(stop.wait())
-    try:
-        await asyncio.wait({work, stopping}, return_when=asyncio.FIRST_COMPLETED)
-        if work.done():
-            await work
-    finally:
-        await cancel_and_wait(stopping, work)
+    await first_to_end(server.run(take_over=take_over, overrule=take_over and not reopened), stop.wait())
 
 
 class _Server:
