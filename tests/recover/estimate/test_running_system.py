@@ -13,7 +13,7 @@ from tests.support.ports import free_port
 from tests.support.sites.drill_site import configure, start
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.sites.upgrading import Build, earlier_build
-from threefold.features.drill.stored_estimate import estimate_from_stores
+from threefold.features.drill.stored_estimate import estimate_from_stores, plan_estimate
 from threefold.kernel.local_files import store_memory
 from threefold.protect.reports.store_memory import remember
 from threefold.settings.sections.sections import load
@@ -134,8 +134,8 @@ async def test_the_measured_line_reaches_status_and_a_machine_that_has_only_the_
         here.stores["S3"].stop()
         async with here.parts() as parts:
             found = await estimate_from_stores(parts)
-        assert found.outlook.seconds.total == pytest.approx(shown["seconds"]["total"], rel=0.05)
-        assert "until people work, if this line carries 1.0 Mbit/s, as the old one did." in found.sentence
+        assert found.seconds.total == pytest.approx(shown["seconds"]["total"], rel=0.05)
+        assert "until people work, if this line carries 1.0 Mbit/s, as the old one did." in plan_estimate(found)
 
 
 async def _until_shown(here: Site, origin: str, metrics: str, seconds: float) -> None:

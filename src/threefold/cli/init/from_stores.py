@@ -158,7 +158,7 @@ def with_file(request: FromStoresChoices, path: Path | None, dialogue: Dialogue)
             if not retries:
                 raise
             dialogue.say("; ".join(filter(None, (error.message, error.hint))))
-    return replace(request, name=content.system, file=UnlockedFile(path, locked.written_at, content, keyring, opener))
+    return replace(request, name=content.system, file=UnlockedFile(content, keyring, opener))
 
 
 @asynccontextmanager

@@ -13,11 +13,12 @@ from rich.markup import escape
 from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.terminal_format import moment
-from threefold.features.drill.stored_estimate import StoredEstimate
+from threefold.features.drill.stored_estimate import plan_estimate
 from threefold.host.recovering.machine_plan import MachinePlan
 from threefold.kernel.errors import Refused
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.output.words import together
+from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.sheet.printed import file_sets
 from threefold.settings.sections.sections import Settings
 
@@ -40,7 +41,7 @@ class PlanView:
     read: Sequence[str]
     protection: str
     starts_application: bool
-    estimate: StoredEstimate | None
+    estimate: RecoveryOutlook | None
 
     def facts(self) -> dict[str, Any]:
         """Return the plan's JSON fields."""
@@ -56,7 +57,7 @@ class PlanView:
             "install": [asdict(each) for each in plan.packages],
             "stop": [*plan.services, *(each.unit for each in plan.clusters)],
             "missing_users": list(plan.missing_users),
-            "estimated_seconds": self.estimate.outlook.seconds.total if self.estimate else None,
+            "estimated_seconds": self.estimate.seconds.total if self.estimate else None,
         }
 
     def lines(self) -> list[str]:
@@ -92,7 +93,7 @@ class PlanView:
         yield "settings", str(self.settings.folder)
         yield "protection", self.protection
         if self.estimate:
-            yield "time", self.estimate.sentence
+            yield "time", plan_estimate(self.estimate)
 
     def _warnings(self) -> Iterator[str]:
         plan = self.plan

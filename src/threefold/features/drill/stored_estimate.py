@@ -6,7 +6,6 @@ It is among the drills' modules because it reads their rates.
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from typing import Final
 
 from threefold.features.drill.reports.stored_reports import StoredReports
@@ -24,27 +23,20 @@ _TIMEOUT_S: Final = 15.0
 _LEFT_OUT: Final = "Add the time to install packages, to start the application, and for time-outs of a lost store."
 
 
-@dataclass(frozen=True, slots=True)
-class StoredEstimate:
-    """The estimate for the latest point. ``outlook.seconds.total`` is the time until people work."""
-
-    outlook: RecoveryOutlook
-
-    @property
-    def sentence(self) -> str:
-        """Say how long this recovery takes, and what the estimate does not know. The text is plain, and not wrapped."""
-        rates = self.outlook.rates
-        if rates.has_drill:
-            condition = "if this machine and its line are as fast as in the last drill"
-        elif rates.download:
-            condition = f"if this line carries {bits(rates.download)}, as the old one did"
-        else:
-            condition = "plus the download, whose speed is unknown"
-        takes = f"It takes {about(self.outlook.seconds.total)} until people work, {condition}."
-        return " ".join([takes, _LEFT_OUT, *unsized_sets(self.outlook)])
+def plan_estimate(outlook: RecoveryOutlook) -> str:
+    """Say how long this recovery takes, and what the estimate does not know. The text is plain, and not wrapped."""
+    rates = outlook.rates
+    if rates.has_drill:
+        condition = "if this machine and its line are as fast as in the last drill"
+    elif rates.download:
+        condition = f"if this line carries {bits(rates.download)}, as the old one did"
+    else:
+        condition = "plus the download, whose speed is unknown"
+    takes = f"It takes {about(outlook.seconds.total)} until people work, {condition}."
+    return " ".join([takes, _LEFT_OUT, *unsized_sets(outlook)])
 
 
-async def estimate_from_stores(parts: Components) -> StoredEstimate | None:
+async def estimate_from_stores(parts: Components) -> RecoveryOutlook | None:
     """Estimate a recovery of the latest point. This needs no primary and no leader, and writes nothing.
 
     Returns None without a usable snapshot, or if the stores do not answer in time. The recovery reports the cause.
@@ -58,8 +50,7 @@ async def estimate_from_stores(parts: Components) -> StoredEstimate | None:
             )
     except (TimeoutError, ThreefoldError):
         return None
-    outlook = points.extent and outlook_of(points.usable, points.extent.end, files, rates)
-    return StoredEstimate(outlook) if outlook else None
+    return outlook_of(points.usable, points.extent.end, files, rates) if points.extent else None
 
 
 async def reported_files(parts: Components) -> ReportedFiles:

@@ -6,11 +6,13 @@ from typing import Final
 
 from threefold.health.status.system_status import ProtectionStatus
 from threefold.kernel.output.words import duration, exact_duration
+from threefold.protect.reports.line_report import bits
 from threefold.recover.before.recovery_points import RecoveryPoints
 from threefold.recover.estimate.current_estimate import RecoveryOutlook, outlook_of, snapshots_of
-from threefold.recover.estimate.estimate import LEFT_OUT, about, rates_sentences, sizes_text, time_sentences
+from threefold.recover.estimate.estimate import about, rates_sentences, sizes_text
 from threefold.storage.vault.manifest import Summary
 
+_LEFT_OUT: Final = "Add the time to install a new machine and to start the application."
 LONG_LOG_HINT: Final = "run `threefold snapshot`; the leader's log says when it tries one"
 
 
@@ -43,13 +45,21 @@ def basis(outlook: RecoveryOutlook) -> list[str]:
         f"The start of the protection: {duration(outlook.seconds.protection)}.",
         *([] if rates.has_drill or rates.download else ["Without the download: no drill has measured the line."]),
         "Without the time-outs of a lost store.",
-        LEFT_OUT,
+        _LEFT_OUT,
     ]
 
 
 def brief_sentences(outlook: RecoveryOutlook) -> list[str]:
     """Say how long it would take until people work, and what the estimate does not know."""
-    return [*time_sentences(outlook.seconds.total, outlook.rates), *unsized_sets(outlook)]
+    rates = outlook.rates
+    if rates.has_drill:
+        condition = "judging by a drill"
+    elif rates.download:
+        condition = f"on a line of {bits(rates.download)}"
+    else:
+        condition = "plus the download: no drill has measured the line"
+    takes = f"It would take {about(outlook.seconds.total)} until people work, {condition}."
+    return [takes, _LEFT_OUT, *unsized_sets(outlook)]
 
 
 def unsized_sets(outlook: RecoveryOutlook) -> list[str]:

@@ -26,7 +26,6 @@ DEFAULT_FILES_S: Final = 1500.0
 DEFAULT_FILE_BYTES_S: Final = 80e6
 PROTECTION_S: Final = 15.0  # for `up`, which continues from the stored snapshot
 MIN_WORK_S: Final = 3.0  # data that takes less at the default rate is too small to give a rate
-LEFT_OUT: Final = "Add the time to install a new machine and to start the application."
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,13 +193,3 @@ def rates_sentences(rates: Rates, sizes: Sizes) -> list[str]:
         by_origin.setdefault(of_drill if rate.drill_at else "Default rates, not measured", []).append(text)
     line = [f"The line from the stores, as `init` measured it: {bits(rates.download)}."] if rates.download else []
     return [*line, *(f"{origin}: {', '.join(texts)}." for origin, texts in by_origin.items())]
-
-
-def time_sentences(seconds: float, rates: Rates) -> list[str]:
-    """Say how long it takes until people work, what that rests on, and what it leaves out."""
-    takes = f"It would take {about(seconds)} until people work"
-    if rates.has_drill:
-        return [f"{takes}, judging by a drill.", LEFT_OUT]
-    if rates.download:
-        return [f"{takes}, on a line of {bits(rates.download)}.", LEFT_OUT]
-    return [f"{takes}, plus the download: no drill has measured the line.", LEFT_OUT]

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from datetime import datetime
 from functools import reduce
 from itertools import count
 from operator import getitem
@@ -36,8 +35,6 @@ from threefold.settings.sections.toml_tables import KeyPath, Tables, dotted
 class UnlockedFile:
     """A recovery file, with the ``opener`` that has opened it and the master keys of its time."""
 
-    path: Path
-    written_at: datetime
     content: RecoveryFile
     keyring: Keyring = field(repr=False)
     opener: Opener = field(repr=False)
