@@ -2,7 +2,7 @@
 
 A file in the folder has the store's last failure. While that file is fresh, a process begins with that failure as the
 store's answer, and asks the store in the background. Its first real answer ends this. The failure is "unknown", like
-the time-out that it stands for (invariant 7).
+the time-out that it replaces (invariant 7).
 """
 
 from __future__ import annotations

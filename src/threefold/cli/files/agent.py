@@ -125,7 +125,7 @@ def _used(settings: Settings, parts: Components, dropped: str) -> object:
     """Return what the agent of ``parts`` would use of these settings, without the store ``dropped``."""
     voters = {*(parts.membership.stores or (each.name for each in settings.store if not each.replaces))} - {dropped}
     folders = [each for each in settings.files if not each.is_bucket]
-    # The key of a store that does not vote yet can lie in a set too.
+    # The key of a store that does not vote yet can be in a set too.
     secrets = [withheld(settings, each, settings.path(Path(each.path))) for each in folders]
     return [getattr(settings, name) for name in _USED_SECTIONS], tables_in_use(settings, voters), secrets
 

@@ -228,7 +228,7 @@ async def _protect(
                     break
                 found = reloaded
                 last.use(found)
-                # The election finds this process's own beacon at once. Another server may have taken over meanwhile.
+                # The election recognises this process's own beacon. Another server may have taken over since.
                 take_over = take_over and not feed.has_led
             except StoreReplacedError as moved:
                 # If reopening has not helped, the settings may be those of an old machine.

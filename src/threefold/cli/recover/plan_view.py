@@ -87,7 +87,7 @@ class PlanView:
         state = "the newest state" if self.given.to == "latest" else f"as of {self.given.to}"
         yield "database", f"{state}, into {self.into or self.settings.folder}, on port {self.port}"
         for name, path in self._sets:
-            yield "files", f"{name}: {path}" if path.startswith("/") else f"{name}: into a folder beside the database"
+            yield "files", f"{name}: {path}" if path.startswith("/") else f"{name}: into a folder next to the database"
         if self.into and any(Path(path).exists() for _, path in self._sets):
             yield "", f"a different file that is in the way is moved to {self.into}.replaced"
         yield "settings", str(self.settings.folder)

@@ -50,7 +50,7 @@ class RecoveryTerminal:
             yield progress
 
     async def choose_history(self, question: UndecidedHistories) -> HistoryChoice:
-        """Ask which history is to be restored. Raises ``question`` if no person can answer."""
+        """Ask which history to restore. Raises ``question`` if no person can answer."""
         is_for_program = self._output.as_json or self._order.for_patroni
         if is_for_program or not (os.isatty(0) and sys.stderr.isatty()):
             raise question

@@ -97,7 +97,7 @@ def protect_by_services(home: Home, given: UpOptions) -> bool:
         try:
             installed.update(await _install_services(home, output))
         except ThreefoldError:
-            if running_services(home.folder):  # `up` cannot run beside them
+            if running_services(home.folder):  # `up` cannot run while they do
                 raise
         return running_services(home.folder)
 

@@ -1,6 +1,6 @@
 """Plans the whole recovery on a new machine, for `threefold recover FILE`, and makes way for it.
 
-The plan is made anew at each run, from what the machine has. So an interrupted run needs only the little that
+Each run makes a new plan, from what the machine has. So an interrupted run needs only the little that
 `WholeRecovery` keeps.
 """
 

@@ -106,7 +106,7 @@ async def _answering(parts: Components) -> dict[str, ObjectStore]:
 async def take_snapshot(stack: Stack, dsn: str, situation: SnapshotSituation, note: Callable[[str], None]) -> None:
     """Return when the stores have a snapshot of the primary. Raises ThreefoldError.
 
-    A second snapshot beside the leader's would only share the line with it, so that one is awaited.
+    If the leader takes one, this waits for it, because a second snapshot would only share the line.
     """
     if situation.is_first:
         await stack.run("snapshot")

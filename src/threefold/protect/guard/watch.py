@@ -110,7 +110,7 @@ class Order:
     is_deposed: bool = False  # the primary must confirm nothing, so the alert offers no way to end the wait
     is_unable: bool = False  # the guard gets no connection, so `threefold guard --now` would fail too
     refused_login: str = ""  # why the primary refuses the guard's session; whether commits wait is then unknown
-    server: DescribedServer | None = None  # as last read, so that the recorder recognises its successor at once
+    server: DescribedServer | None = None  # as last read, so that the recorder recognises its successor immediately
 
 
 class Recorder(Protocol):

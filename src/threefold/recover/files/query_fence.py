@@ -25,7 +25,7 @@ _CURSOR: Final = "threefold_columns"
 
 @dataclass(frozen=True, slots=True)
 class QueryFence:
-    """Runs queries of the set ``name`` as ``role``, which may read the whole of ``tables`` meanwhile.
+    """Runs queries of the set ``name`` as ``role``, which may read the whole of ``tables`` during each query.
 
     The role's own rights on single columns do not cover xmin. ``connection`` must not prepare statements, because the
     application's code could replace them.

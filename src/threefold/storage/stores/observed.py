@@ -149,7 +149,7 @@ class ObservedStore:
         return overdue_s >= 0 and overdue_s >= CONNECTIONS.allowance_s()
 
     def presume_silent(self) -> None:
-        """Let the store count as hanging until its first answer, so that nobody spends a grace period on it."""
+        """Let the store count as hanging until its first answer, so that no request waits a grace period for it."""
         self._unanswered_since = -inf
 
     async def use(self, store: ObjectStore) -> None:

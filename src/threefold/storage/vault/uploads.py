@@ -67,7 +67,7 @@ class ThirdCopies:
         task.add_done_callback(self._copies.pop)
 
     async def close(self) -> None:
-        """Give the unfinished copies a moment to complete, and then cancel them. Commits can wait meanwhile."""
+        """Give the unfinished copies a moment to complete, and then cancel them. Commits may wait for this."""
         tasks = list(self._copies)
         if promising := [task for task, copies in self._copies.items() if not copies.waits_for_silent_store]:
             await asyncio.wait(promising, timeout=_CLOSE_S)

@@ -1,7 +1,7 @@
 """Measures how fast this machine reads from its stores, for the estimate of a recovery.
 
 An uplink is often much slower than the downlink. So each store gets one small object, and several connections read it
-again and again, as a recovery reads from all stores at once. The first reads are short, so that some complete on any
+repeatedly, as a recovery reads from all stores in parallel. The first reads are short, so that some complete on any
 line. The reading ends after two seconds, or after 48 MB: a provider can charge for them.
 """
 

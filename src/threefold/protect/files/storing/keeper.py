@@ -52,7 +52,7 @@ from threefold.storage.vault.uploads import Uploads
 _TICK_S: Final = 0.1
 _BACKLOG_BYTES: Final = 512 * 2**20  # of the backlog, at most, in one entry
 _BACKLOG_S: Final = 60.0  # of uploading for one entry on a narrow line: a restart repeats what no entry has
-_RESTORED_BYTES: Final = 64 * 2**20  # read for one entry; the backlog waits meanwhile
+_RESTORED_BYTES: Final = 64 * 2**20  # read for one entry; the backlog waits during that time
 _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
