@@ -116,7 +116,7 @@ class Company:
             "Password of crm": "of-the-application",
             r"database's site\?": "n",
             r"How long may a save wait|Where do alerts go": "",
-            r"Use it\?|Do you want to continue": "y",
+            r"Use it\?|Do you want to continue|Go on\?": "y",
         }
         self.server = self.machine("server")
         self.rented = {name: self.rented_server(name) for name in ("one", "two")}
