@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import application
-from tests.support.docs.terminal import UP
+from tests.support.docs.terminal import UP, Terminal, Typed
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.storage.clouds import AZURE, REGION, emulated_clouds
@@ -27,6 +27,16 @@ UNION SELECT 'function ' || proname, '' FROM pg_proc
 UNION SELECT 'publication ' || pubname, '' FROM pg_publication"""
 
 
+async def _recover(guide: Guide, shell: Terminal, said_by_init: str) -> Typed:
+    """Lose the machine's folders, and type the README's command. Without systemd, it goes on as `threefold up`."""
+    await shell.run("threefold down dr; mv dr/*.recovery crm.recovery")
+    for lost in ("dr", "srv/uploads"):
+        shutil.rmtree(shell.home / lost)
+    shell.variable("THREEFOLD_PASSPHRASE", re.findall(r"Recovery passphrase: +(\S+)", said_by_init)[0])
+    guide.words["crm.recovery"] = f"crm.recovery --yes --no-service --into {shell.home}/srv/crm"
+    return await guide.start(UP)
+
+
 @pytest.mark.slow
 async def test_the_readme_protects_and_recovers_an_application() -> None:
     async with application() as (here, shell, words):
@@ -41,7 +51,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         async def changed() -> list[str]:
             return sorted({name for name, _ in before ^ set(await here.primary.sql(STATE))})
 
-        await guide.to("threefold up")
+        said = await guide.run()
         check_invariant(not (found := await changed()), f"init has changed the primary: {found}")
         up = await guide.start(UP)
         assert ": protected" in up.output
@@ -54,11 +64,8 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         here.destroy_primary()
         here.stores["S2"].kill()
         await up.interrupt()
-        shutil.rmtree(offer.parent)
-        guide.skip("threefold init dr --from-stores")  # the next test runs it
-        await guide.to("threefold up")
+        again = await _recover(guide, shell, said)
         assert offer.read_text() == "accepted"
-        again = await guide.start(UP)
         await here.primary.sql("INSERT INTO documents VALUES ('contract.txt')")  # the recovered server has its port
         assert ("offer.txt",) in await here.primary.sql("TABLE documents")
         assert await here.primary.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
@@ -89,10 +96,6 @@ async def test_the_urls_of_the_readme_work_unchanged(tmp_path: Path) -> None:
             here.destroy_primary()
             providers.lost = {AZURE}
             await up.interrupt()
-            await shell.run("threefold down dr")
-            for lost in ("dr", "srv/uploads"):
-                shutil.rmtree(shell.home / lost)
-            shell.variable("THREEFOLD_PASSPHRASE", re.findall(r"Recovery passphrase: +(\S+)", said)[0])
-            await guide.to("threefold up")
+            await _recover(guide, shell, said)
             assert ("offer.txt",) in await here.primary.sql("TABLE documents")
             assert (shell.home / "srv/uploads/contract.txt").read_text() == "signed"

@@ -78,7 +78,7 @@ class Debian:
         """Run a script as root, on a terminal, in the home folder and the virtual environment. Returns its output."""
         login = ["podman", "exec", "--interactive", "--tty", self.name, "runuser", "--login", "root", "--pty"]
         code, output = type_command([*login, "--command", f'set -e; PATH="$HOME/.venv/bin:$PATH"; {script}'], answers)
-        assert code == 0, f"{script}\n{output[-3000:]}"
+        assert code == 0, f"{script}\n{output[-3000:]}\n{self.journal()[-3000:]}"
         return output
 
     def result(self, command: str) -> dict[str, Any]:

@@ -113,7 +113,7 @@ def test_the_package_needs_nothing_else_and_trusts_the_machine(net: Network) -> 
 
 
 def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
-    install, init, up, *recovery = _readme(net)[:6]
+    install, init, up, recover = _readme(net)[:4]
     here = BareMachine(net)
     crm = here.start_application()
     here.enter(install)
@@ -124,6 +124,7 @@ def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
     here.wait_until_protected()
     here.enter("cd / && sudo threefold drill run")
     sheet = here.user("sudo cat dr/recovery-sheet.html")
+    file = here.user("sudo cat dr/crm.recovery")
 
     with crm.uploading(then=lambda: podman("kill", here.name)):
         assert "warning" not in here.enter(UPGRADE)
@@ -133,8 +134,7 @@ def test_the_readme_a_reboot_an_upgrade_and_the_sheet(net: Network) -> None:
         here.wait_until_protected()
     print(f"the longest commits: {sorted(crm.commit_s)[-5:]}")
 
-    by_readme = [install, "sudo apt install postgresql-15", "sudo pg_dropcluster --stop 15 main", *recovery]
-    by_readme.append("""sudo -iu postgres psql -c "ALTER SYSTEM SET listen_addresses = '*'" """)  # for the ledger
+    by_readme = [install, f"echo {shlex.quote(file)} > crm.recovery", recover]
     by_sheet = commands_of_sheet(sheet)
     for role, folder in (("sheet", "/root/dr"), ("readme", "/home/alice/dr")):
         new = BareMachine(net, role)

@@ -48,7 +48,7 @@ sys.exit(os.waitstatus_to_exitcode(pty.spawn(["threefold", "up", "crm"], read)))
 
 
 class Site:
-    """A machine, and the stores and the webhook elsewhere. ``left``: the commands of the README that have not run."""
+    """A machine, and the stores and the webhook elsewhere. ``left``: the commands of the manual that have not run."""
 
     def __init__(self, here: Machine, max_wait: str) -> None:
         self.here = here
@@ -57,9 +57,15 @@ class Site:
         podman("run", "--detach", *options, threefold_image(), "-c", _WEBHOOK)
         wait_for_log(self._hook, "listening")
         hook = f"http://{address_of(self._hook)}:8000"
-        words = {"30s": max_wait, "https://chat.example.com": hook, **self._stores.urls}
-        # This machine keeps its settings. test_another_machine.py gets them from the stores.
-        self.left = [text for text in readme_with_pip() if "--from-stores" not in text]
+        words = {
+            "30s": max_wait,
+            "https://chat.example.com": hook,
+            "/var/lib/postgresql/": "/srv/",
+            **self._stores.urls,
+        }
+        # This machine keeps its settings, so it needs only the last two steps of a recovery.
+        steps = [each.text.removeprefix("sudo ") for each in commands("docs/howto/recover-step-by-step.md")[-2:]]
+        self.left = [*readme_with_pip()[:3], *steps]
         for word, replacement in words.items():
             self.left = [text.replace(word, replacement) for text in self.left]
 
