@@ -19,6 +19,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.sites.lost_site import Machine, machine, until_stores_agree
 from threefold.cli.up import foreground, run
 from threefold.cli.up.options import UpOptions
+from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.server.process import Server
 from threefold.settings.home import Home
 from threefold.settings.opened_stores import open_stores
@@ -137,8 +138,9 @@ async def test_a_snapshot_that_only_one_store_has_is_replaced_before_up_reports(
             assert await site.snapshot_timelines("dr") == [1, 2]
 
 
+@pytest.mark.parametrize("fault", ["", "the console has not started yet"])
 async def test_with_service_the_services_protect_a_recovered_server_from_the_start(
-    place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    fault: str, place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Plain processes stand in for the units. tests/system/containers has the same with systemd."""
     async with _lost_site(place) as site:
@@ -149,6 +151,8 @@ async def test_with_service_the_services_protect_a_recovered_server_from_the_sta
             for command in (("protect", "--wait"), ("files", "run")):
                 site.here.start(*command, "--config", home.config)
                 units.append(command[0])
+            if fault:
+                raise ThreefoldError(fault)
             return {"type": "result", "user": "root"}
 
         monkeypatch.setenv("PGPASSWORD", PASSWORD)
@@ -158,7 +162,7 @@ async def test_with_service_the_services_protect_a_recovered_server_from_the_sta
         await asyncio.to_thread(run.up, UpOptions(folder=home.folder, admin=SUPERUSER, service=True))
         said = unwrapped("".join(capsys.readouterr()))
         assert "Threefold is running as services" in said
-        assert "The services run as root" in said
+        assert (fault or "The services run as root") in said
         assert said.count("checking the primary") == 1  # at the old site
         assert await site.primary.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
         await site.save("third")

@@ -27,7 +27,9 @@ from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.systemd.folder_services import running_services
+from threefold.host.systemd.install import awaited_units_run
 from threefold.host.systemd.sudo import as_root
+from threefold.host.systemd.unit_folder import units_of
 from threefold.host.up import hand_over
 from threefold.host.up.existing_steps import ExistingPrimaryState, ExistingPrimarySteps, create_lost_store
 from threefold.host.up.flow import UpRequest, bring_up, guard_duty, run_with_guard
@@ -96,15 +98,17 @@ def protect_by_services(home: Home, given: UpOptions) -> bool:
     async def install() -> list[str]:
         try:
             installed.update(await _install_services(home, output))
-        except ThreefoldError:
+        except ThreefoldError as error:
             if running_services(home.folder):  # `up` cannot run while they do
-                raise
+                if not awaited_units_run([unit.name for unit in units_of(home.folder) if unit.is_server]):
+                    raise
+                output.warn(escape(with_hint(error)))  # a fault of the console must not keep people from working
         return running_services(home.folder)
 
     if not execute(_existing_steps(home, given, UpTerminal(output)).protect_by_services(install), output):
         return False  # `up` protects by itself, and its own attempt reports the error
-    del installed["type"]
-    output.report(installed, f"The services run as {escape(installed['user'])}, and start at each boot.")
+    if installed.pop("type", None):
+        output.report(installed, f"The services run as {escape(installed['user'])}, and start at each boot.")
     return True
 
 

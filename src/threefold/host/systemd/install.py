@@ -155,6 +155,12 @@ async def restart_in_turn(units: Collection[str], clock: Clock, note: Callable[[
     return ordered
 
 
+def awaited_units_run(units: Sequence[str]) -> bool:
+    """Decide whether those of the units run for which commits can wait."""
+    awaited = [unit for unit in units if _restart_stage(unit) is not RestartStage.NOT_AWAITED]
+    return all(state.word == "running" for state in unit_states(awaited).values())
+
+
 def _restart_stage(unit: str) -> RestartStage:
     parsed = parse_unit(unit)
     return PROCESSES[parsed[0]].restart_stage if parsed else RestartStage.NOT_AWAITED
