@@ -49,7 +49,7 @@ async def _missing_bucket(env: Site) -> None:
     assert "S3" in error["error"]
     await protecting.wait_for_output("S3: S3 answered 404 NoSuchBucket")
     await protecting.wait_for_output(
-        "S1 and S2 hold no log, and a new log needs all three stores; to see why S3 fails: threefold check"
+        "there is no log on S1 and S2, and a new one needs all three stores; to test S3: threefold check"
     )
     assert "leading" not in protecting.output
     protecting.kill()

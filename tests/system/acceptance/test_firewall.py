@@ -55,7 +55,7 @@ async def test_the_commands_succeed_under_the_limit(action, story, place: Path, 
                 **secrets | {"PGPASSWORD": PASSWORD},
             )
             async with here.up("old", "--admin", SUPERUSER, verbose=False) as up:
-                assert _WAITS in up.output
+                assert "firewall seems to limit" in up.output  # a command or a server can be the first to meet it
                 (place / "uploads/offer.pdf").write_text("offer")
                 await primary.sql("CREATE TABLE attachments AS SELECT 'offer.pdf' AS path")
                 assert all(server.admits_sftp_by_hand(line.address) for server in servers)

@@ -281,7 +281,7 @@ class _Server:
         if seen.members or not seen.silent or not seen.uninitialised:
             return error.hint
         empty, silent = " and ".join(seen.uninitialised), " and ".join(seen.silent)
-        return f"{empty} hold no log, and a new log needs all three stores; to see why {silent} fails: threefold check"
+        return f"there is no log on {empty}, and a new one needs all three stores; to test {silent}: threefold check"
 
     async def _ended_by_switch(self, active: ActiveSite) -> bool:
         """Decide whether a switch was ordered since ``active`` was read, which would explain the end of our epoch."""

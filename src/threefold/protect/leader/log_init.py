@@ -135,7 +135,7 @@ async def is_uninitialised(stores: Mapping[str, ObjectStore], statuses: StoreSta
             silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
             empty = " and ".join(statuses.uninitialised)
             raise Unavailable(
-                f"{empty} hold no log yet, and a new one needs all three stores ({silent})",
+                f"there is no log on {empty} yet, and a new one needs all three stores ({silent})",
                 hint="check that store's url, bucket and keys: `threefold check`",
             )
         return False
