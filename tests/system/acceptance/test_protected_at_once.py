@@ -7,7 +7,9 @@ import shutil
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, replace
+from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -19,6 +21,7 @@ from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.sites.lost_site import Machine, machine, until_stores_agree
 from threefold.cli.up import foreground, run
 from threefold.cli.up.options import UpOptions
+from threefold.host.systemd.systemctl import UnitState
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.server.process import Server
 from threefold.settings.home import Home
@@ -138,31 +141,43 @@ async def test_a_snapshot_that_only_one_store_has_is_replaced_before_up_reports(
             assert await site.snapshot_timelines("dr") == [1, 2]
 
 
-@pytest.mark.parametrize("fault", ["", "the console has not started yet"])
+@pytest.mark.parametrize("failing", ["", "console", "files"])
 async def test_with_service_the_services_protect_a_recovered_server_from_the_start(
-    fault: str, place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    failing: str, place: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Plain processes stand in for the units. tests/system/containers has the same with systemd."""
     async with _lost_site(place) as site:
         await site.recover("dr")
         home, units = Home.at(place / "dr"), []
+        failed_unit = f"threefold-{failing}@shop.service"
+        restarts = count()
+
+        def states(names: list[str]) -> dict[str, UnitState]:
+            return {name: UnitState("running", next(restarts)) for name in names}  # a loop of crashes
 
         async def install(*_: object) -> dict[str, Any]:
             for command in (("protect", "--wait"), ("files", "run")):
                 site.here.start(*command, "--config", home.config)
                 units.append(command[0])
-            if fault:
-                raise ThreefoldError(fault)
+            if failing:
+                raise ThreefoldError(f"{failed_unit} fails")
             return {"type": "result", "user": "root"}
 
         monkeypatch.setenv("PGPASSWORD", PASSWORD)
         monkeypatch.setattr(run, "systemd_runs", lambda: True)
         monkeypatch.setattr(foreground, "running_services", lambda _: units)
         monkeypatch.setattr(foreground, "_install_services", install)
-        await asyncio.to_thread(run.up, UpOptions(folder=home.folder, admin=SUPERUSER, service=True))
+        monkeypatch.setattr(foreground, "units_of", lambda _: [SimpleNamespace(name=failed_unit, is_server=True)])
+        monkeypatch.setattr("threefold.host.systemd.install.unit_states", states)
+        up = asyncio.to_thread(run.up, UpOptions(folder=home.folder, admin=SUPERUSER, service=True))
+        if failing == "files":
+            with pytest.raises(ThreefoldError, match=f"{failed_unit} fails"):
+                await up
+            return
+        await up
         said = unwrapped("".join(capsys.readouterr()))
         assert "Threefold is running as services" in said
-        assert (fault or "The services run as root") in said
+        assert (f"{failed_unit} fails" if failing else "The services run as root") in said
         assert said.count("checking the primary") == 1  # at the old site
         assert await site.primary.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
         await site.save("third")

@@ -169,7 +169,7 @@ def _recover(company: RedmineCompany, name: str, key: str, sheet: str, lost: str
 
 
 def _replace_store(company: RedmineCompany, server: BareMachine) -> str:
-    """Follow docs/howto/replace-a-store.md, and return the new recovery sheet."""
+    """Replace S2 with an edit of the settings and two restarts, and return the new recovery sheet."""
     section = _NEW_STORE.format(host_key=company.prepare(company.rented_server("three"), server))
     server.wait_for("getent hosts three.example.com")
     server.root(f"""echo '{section}replaces = "S2"' >> {_RECOVERED}""")

@@ -354,7 +354,8 @@ class _Replacement:
         self._given.settings = load(self._config)
         async with self._given.open("keys") as parts:
             written = await renew_sheet_and_file(parts, self._config, self._output)
-            await _until_saves_go_on(parts, now, leader.epoch if leader else 0)
+            if leader and not await _saves_go_on(parts, now, leader.epoch):
+                self._output.warn("Threefold has not yet reported that it uses the new stores\nhint: threefold status")
         facts = {"stage": "replaced", "stores": list(now.stores), "generation": now.generation}
         self._output.report(
             facts | {"seconds": round(seconds, 1), "sheet": written.sheet, "recovery_file": written.file},
@@ -383,20 +384,21 @@ class _Replacement:
         return now
 
 
-async def _until_saves_go_on(parts: Components, now: Membership, epoch: int) -> None:
+async def _saves_go_on(parts: Components, now: Membership, epoch: int) -> bool:
     """Wait a while for the DRaaS server and the files agents, which start again with the final settings.
 
-    ``epoch`` is the last one with the earlier settings.
+    Returns whether they all confirm. ``epoch`` is the last one with the earlier settings.
     """
     stores, keyring, clock = parts.stores, parts.keyring, parts.clock
     deadline = clock.monotonic() + _RESTART_S
-    while epoch and clock.monotonic() < deadline:
+    while clock.monotonic() < deadline:
         leader = await current_leader(stores, keyring, clock)
         agents = [(await find_agent(stores, keyring, each))[0] for each in parts.settings.files_standbys]
         has_leader = leader is not None and leader.epoch > epoch and leader.state == "streaming"
         if has_leader and all(_confirms_with(each, now) for each in agents if each):
-            return
+            return True
         await clock.sleep(_RESTART_POLL_S)
+    return False
 
 
 def _confirms_with(agent: AgentStatus, now: Membership) -> bool:

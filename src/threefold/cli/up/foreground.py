@@ -27,7 +27,7 @@ from threefold.health.status.setup_list import setup_list
 from threefold.health.status.status_lines import SetupItem
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
 from threefold.host.systemd.folder_services import running_services
-from threefold.host.systemd.install import awaited_units_run
+from threefold.host.systemd.install import awaited_units, wait_until_started
 from threefold.host.systemd.sudo import as_root
 from threefold.host.systemd.unit_folder import units_of
 from threefold.host.up import hand_over
@@ -100,9 +100,10 @@ def protect_by_services(home: Home, given: UpOptions) -> bool:
             installed.update(await _install_services(home, output))
         except ThreefoldError as error:
             if running_services(home.folder):  # `up` cannot run while they do
-                if not awaited_units_run([unit.name for unit in units_of(home.folder) if unit.is_server]):
-                    raise
-                output.warn(escape(with_hint(error)))  # a fault of the console must not keep people from working
+                # A fault of the console must not keep people from working. One of the other servers is raised here.
+                servers = [unit.name for unit in units_of(home.folder) if unit.is_server]
+                await wait_until_started(awaited_units(servers), SystemClock())
+                output.warn(escape(with_hint(error)))
         return running_services(home.folder)
 
     if not execute(_existing_steps(home, given, UpTerminal(output)).protect_by_services(install), output):

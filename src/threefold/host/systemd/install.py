@@ -155,10 +155,9 @@ async def restart_in_turn(units: Collection[str], clock: Clock, note: Callable[[
     return ordered
 
 
-def awaited_units_run(units: Sequence[str]) -> bool:
-    """Decide whether those of the units run for which commits can wait."""
-    awaited = [unit for unit in units if _restart_stage(unit) is not RestartStage.NOT_AWAITED]
-    return all(state.word == "running" for state in unit_states(awaited).values())
+def awaited_units(units: Sequence[str]) -> list[str]:
+    """Select the units for which commits can wait."""
+    return [unit for unit in units if _restart_stage(unit) is not RestartStage.NOT_AWAITED]
 
 
 def _restart_stage(unit: str) -> RestartStage:
