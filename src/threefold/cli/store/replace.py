@@ -176,7 +176,7 @@ class _ReplacementMonitor:
             if pulse.silent_s > SILENCE_S:
                 self._note_once("waiting: Threefold is not running. It makes the replacement when it is started")
             elif leader is not None and line is not None:
-                self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name} {line.reason}")
+                self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name}: {line.reason}")
             elif leader is not None and pulse.silent_s > 1 and polls > _POLLS_PER_COUNT:
                 self._note_once(
                     f"the DRaaS server runs with older settings: {deployment_of(parts.settings).restart_advice()}"
