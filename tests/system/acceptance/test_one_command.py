@@ -190,7 +190,8 @@ async def test_an_outdated_file_or_sheet_leads_to_the_new_store_before_a_single_
         shutil.rmtree(place / "sheet")
 
         answers = {r"Do you have the key of S\d\?": "y", "file with the private key": str(own_key)}
-        code, screen = await _at_a_terminal(site, [site.file.name, *options, "--dry-run"], answers)
+        code, screen = await _at_a_terminal(site, [site.file.name, *options, "--dry-run", "--files-later"], answers)
+        assert "--files-later has no effect" in unwrapped(screen)
         assert (code, "without S1" in screen, "has replaced S2" in unwrapped(screen)) == (0, True, True)
         assert postmaster_of(place / "data") is None
 

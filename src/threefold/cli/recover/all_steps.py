@@ -224,6 +224,8 @@ class _WholeRun:
         self._server = plan.server
         how = "starts again" if self._given.to == "latest" else "starts after a new snapshot, which adds to the time"
         how += ", as services of systemd" if self._has_services else "; this command then goes on as `threefold up`"
+        if self._given.files_later and not given.files_later:
+            how += ". Without services, --files-later has no effect: people wait for all files"
         return PlanView(
             given=self._given,
             settings=self._settings,
