@@ -16,7 +16,7 @@ FORMS = [form for kind in KINDS for form in kind.keys]
 
 
 def reference_table(first_heading: str) -> list[list[str]]:
-    page = (ROOT / "docs/reference/format-log.md").read_text()
+    page = (ROOT / "docs/reference/formats.md").read_text()
     table = page.partition(f"\n| {first_heading} |")[2].partition("\n\n")[0]
     return [line.strip("| ").split(" | ") for line in table.splitlines()[2:]]
 

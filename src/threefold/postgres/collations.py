@@ -5,7 +5,7 @@
 described by two digests of what it does with a fixed list of words: how it sorts them, and how it changes their case
 and classifies their letters.
 
-The list is part of the stored format (docs/reference/format-vault.md). With another list, every stored digest would
+The list is part of the stored format (docs/reference/formats.md). With another list, every stored digest would
 differ, and every recovery would rebuild its indexes.
 
 **Repairing.** Indexes depend on a collation, and so does the placement of partitions' rows. This SQL needs a superuser,

@@ -3,7 +3,7 @@
 A *kind* is the first part of an object key. Filling, the replacement of a store, scrub, repair, retention locks, prune,
 unhide and the cost report take their kinds from here. Listings omit what has no form (stores/strays.py).
 A new key needs a form in this table and a row in
-docs/reference/format-log.md. Tests compare the two, and fail if the life of a system leaves a key without a form.
+docs/reference/formats.md. Tests compare the two, and fail if the life of a system leaves a key without a form.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ def requests_on_wire(proxy: FaultProxy) -> Counter[str]:
         method, target, _ = head.split("\r\n", 1)[0].split(" ", 2)
         if target == "/":  # the daily question for the store's time has no signature, and names no bucket
             continue
-        if "/probe/keeping/" in target:  # docs/reference/cost.md
+        if "/probe/keeping/" in target:  # docs/howto/know-the-cost.md
             continue
         if method == "GET":
             counts["list" if "list-type=2" in target else "get"] += 1

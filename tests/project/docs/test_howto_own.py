@@ -81,7 +81,7 @@ async def test_a_second_server_and_other_stores() -> None:
         protect = await shell.start("threefold protect", STREAMING)
         await here.sync()
         await here.done("snapshot")
-        guide = Guide("docs/howto/second-draas-server.md", shell, {"/etc/threefold.toml": str(here.config)})
+        guide = Guide("docs/howto/second-protection-service.md", shell, {"/etc/threefold.toml": str(here.config)})
         second = await guide.start("waiting: a leader may be alive")
         await guide.rest()
         assert await protect.interrupt() == 0

@@ -1,7 +1,7 @@
 """SeaweedFS in one process, as an S3 store that does not lose acknowledged objects.
 
 By default, its filer keeps metadata in LevelDB without fsync, and its volumes are not synced either. An SQLite filer
-and ``fs.configure -fsync`` make it durable (docs/howto/stores/seaweedfs.md describes this for operators). The gRPC
+and ``fs.configure -fsync`` make it durable (docs/howto/stores/own.md describes this for operators). The gRPC
 ports are the HTTP ports + 10000.
 """
 

@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.podman]
 PAGE = "docs/howto/upgrade-debian.md"
 FULL_UPGRADE = "sudo DEBIAN_FRONTEND=teletype apt full-upgrade -y -o Dpkg::Progress-Fancy=0"
 _MAX_WAIT_S = 10
-_GUARDS_DELAY_S = 25  # docs/reference/guard.md
+_GUARDS_DELAY_S = 25  # docs/howto/limit-the-wait.md
 
 
 @contextmanager

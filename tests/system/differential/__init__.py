@@ -1,4 +1,4 @@
-"""The differential test of recovery: docs/explanation/testing.md#differential-test-of-recovery has an overview.
+"""The differential test of recovery: tests/README.md#differential-test-of-recovery has an overview.
 
 `generator` turns a seed into a `history`. `administrator` performs its steps on a `site` and records the `state` at
 each mark. `trials` recovers after the disaster and compares, with the ways of `starts`. `run` connects them.

@@ -1,4 +1,4 @@
-"""The test of a system's whole life: docs/explanation/testing.md#a-whole-life has an overview.
+"""The test of a system's whole life: tests/README.md#a-whole-life has an overview.
 
 The model imports nothing of the product. `generator` turns a seed into `steps`. `situation` knows what the person has
 chosen, and which steps are possible. `history` knows what clients were told, and judges a recovery.

@@ -1,4 +1,4 @@
-/* The quorum log, as a model for Spin. docs/explanation/model.md has the bounds and what is left out.
+/* The quorum log, as a model for Spin. tests/system/model/README.md has the bounds and what is left out.
  *
  * Leaders and a reader share three stores. One step is one answer of one store to one process, together with all that
  * the process decides before it waits again. A process may never get another step, which is a crash.

@@ -1,4 +1,4 @@
-/* The chain of successions, as a model for Spin. docs/explanation/model.md has the bounds and what is left out.
+/* The chain of successions, as a model for Spin. tests/system/model/README.md has the bounds and what is left out.
  *
  * Server 0 is production. Servers 1 and 2 are recovered from its log, or with CLONE server 2 is a clone of server 0.
  * There is no election: each server may claim an epoch at any moment. The log is reduced to the guarantees that

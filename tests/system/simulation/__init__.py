@@ -1,4 +1,4 @@
-"""The simulation of the quorum log: docs/explanation/testing.md#simulation-of-the-log has an overview.
+"""The simulation of the quorum log: tests/README.md#simulation-of-the-log has an overview.
 
 Segments have 64 to 256 bytes and entries 3 to 40, so 40 simulated seconds fill and trim dozens of segments. The faults:
 

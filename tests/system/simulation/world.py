@@ -5,7 +5,7 @@ seed therefore reproduces a run exactly. `World.trace` is a checksum of all even
 
 A request to a store may be delayed, reordered, lost, answered with 503, or applied without a reply or long after the
 client gave up. A listing may lack the newest keys. A store may be unreachable, return damaged bytes, or come back
-with an empty disk (docs/explanation/testing.md#simulation-of-the-log).
+with an empty disk (tests/README.md#simulation-of-the-log).
 """
 
 from __future__ import annotations

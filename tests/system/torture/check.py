@@ -95,7 +95,7 @@ def _files(ledger: Ledger, data_dir: Path) -> None:
 
 
 async def check_journal_size(ledger: Ledger, data_dir: Path, file_bytes: int) -> None:
-    """Checks that an idle journal shrinks as docs/reference/storage-server.md specifies. Raises Violation."""
+    """Checks that an idle journal shrinks as docs/howto/stores/own.md specifies. Raises Violation."""
     live = 0
     for name, states in ledger.allowed.items():
         for state in states:

@@ -90,7 +90,7 @@ def check_hand_over(folder: Path, plan: Installation) -> None:
     if _confirming_servers(folder) and (problem := _trial(folder, plan)):
         raise Refused(
             f"the services could not protect as the user {plan.runtime.user}: {problem}",
-            hint="no unit was changed, and `threefold up` keeps running; see docs/reference/services.md#variables",
+            hint="no unit was changed, and `threefold up` keeps running; see docs/howto/run-as-a-service.md#variables",
         )
 
 

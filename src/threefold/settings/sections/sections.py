@@ -61,7 +61,7 @@ _MAX_AMOUNT: Final = 10**15  # keeps every product of amounts finite
 
 
 class CostSection(Section):
-    """Assumptions for [`threefold cost`](docs/reference/cost.md), in the currency of the price table."""
+    """Assumptions for [`threefold cost`](docs/howto/know-the-cost.md), in the currency of the price table."""
 
     prices: Path | None = Field(default=None, description="Your own price table. Absent: the included one.")
     setup_hours: float = Field(default=16, ge=0, le=_MAX_AMOUNT, description="Hours of work to set up the protection.")
@@ -222,7 +222,7 @@ class SystemSection(Section):
         default=True,
         description="Whether every moment since the oldest daily, weekly or monthly snapshot can be recovered. With "
         "false, which `threefold init` writes, the snapshots before `[retention] pitr` are [single "
-        "moments](docs/reference/prune.md#old-copies), which need much less room.",
+        "moments](docs/howto/prune-old-snapshots.md#old-copies), which need much less room.",
     )
     after_switch: int = Field(
         default=0, ge=0, description="`dsn` replaces the primary of each switch up to this number. A recovery sets it."
@@ -264,7 +264,7 @@ class RecoverySection(Section):
     standby: Literal["cold", "warm"] = Field(
         default="cold",
         description="`cold` restores when needed. With `warm`, `threefold protect` starts `threefold standby`, which "
-        "keeps [a running copy](docs/explanation/standby.md).",
+        "keeps [a running copy](docs/explanation/failover.md).",
     )
     data_dir: Path | None = Field(
         default=None, description="The standby's data folder, and the default of `recover --into`."

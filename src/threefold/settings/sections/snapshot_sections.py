@@ -114,7 +114,7 @@ class SnapshotSection(Section):
 
 
 class RetentionSection(Section):
-    """How long recovery points are kept. [`threefold prune`](docs/reference/prune.md) deletes all others."""
+    """How long recovery points are kept. [`threefold prune`](docs/howto/prune-old-snapshots.md) deletes all others."""
 
     pitr: Duration = Field(
         default=timedelta(days=7),

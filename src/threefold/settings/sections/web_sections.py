@@ -85,7 +85,7 @@ PlanIfValid = Annotated[PlanSection | None, WrapValidator(_none_if_invalid)]
 
 
 class ConsoleSection(WebServer):
-    """For [`threefold console`](docs/reference/console.md).
+    """For [`threefold console`](docs/howto/use-the-console.md).
 
     With `--all`, variables such as `THREEFOLD_CONSOLE__LISTEN` set these keys.
     """

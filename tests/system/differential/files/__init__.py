@@ -1,4 +1,4 @@
-"""The differential test of files: docs/explanation/testing.md#differential-test-of-files has an overview.
+"""The differential test of files: tests/README.md#differential-test-of-files has an overview.
 
 `history` turns a seed into steps. `administrator` performs them on a `site`, in the application's `folders`, and marks
 moments: it records the tree and what `threefold status` says. `run` then destroys the site and recovers the moments.

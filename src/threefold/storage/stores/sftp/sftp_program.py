@@ -12,7 +12,7 @@ Whatever the key sends, these rules hold:
 6. A listing is whole, or fails.
 
 Read `Tree` for the paths, `Kept` for what is kept, and `Session` for the requests. The part that a key can reach ends
-with `serve`; the commands for a person follow. docs/reference/threefold-sftp.md describes them and the formats.
+with `serve`; the commands for a person follow. docs/explanation/sftp.md describes them and the formats.
 """
 
 from __future__ import annotations
