@@ -52,7 +52,9 @@ def guides() -> list[str]:
 
 
 def every_page() -> list[str]:
-    return sorted(_name(path) for path in [*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+    """The manual, and the pages for contributors at the root, beside the tests and beside the benchmarks."""
+    below = [path for folder in ("docs", "tests", "bench") for path in (ROOT / folder).rglob("*.md")]
+    return sorted(_name(path) for path in [*ROOT.glob("*.md"), *below])
 
 
 def _name(path: Path) -> str:
