@@ -14,11 +14,13 @@ from playwright.async_api import Browser, async_playwright
 
 from tests.support.applications.odoo import LOGIN, SLOW_S, Odoo
 from tests.support.docs.guide import Guide
+from tests.support.docs.pages import commands
 from tests.support.docs.terminal import TIMEOUT_S, UP, Terminal, Typed, terminal
 from tests.support.postgres.cluster import PASSWORD, binaries
 from tests.support.sites.protect_process import Site, site
 from tests.system.browser.conftest import FLAGS, chromium
 
+PAGE = "docs/howto/odoo.md"
 MAJOR = 15  # Debian's build, which has Odoo's extension pg_trgm
 ONLY_THIS_MACHINE = "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"
 ATTACHMENTS = "SELECT id, checksum FROM ir_attachment WHERE store_fname IS NOT NULL"
@@ -74,9 +76,10 @@ class Company:
         await self.odoo.set_up("acme", server.port, binaries(MAJOR).bin_dir)
         # tests/system/containers/test_unattended.py runs --service with systemd.
         words = {"localhost": f"127.0.0.1:{server.port}", "/etc/": f"{self.shell.home}/etc/", " --service": ""}
-        for scheme, store in zip(("s3", "gs", "az"), self.here.stores.values(), strict=True):
-            words[f"{scheme}://acme-dr/odoo"] = f"'s3://crm-dr/odoo?endpoint=http://127.0.0.1:{store.port}'"
-        return Guide("docs/howto/odoo.md", self.shell, words)
+        on_page = re.findall(r"--store (\S+)", commands(PAGE)[0].text)
+        for address, store in zip(on_page, self.here.stores.values(), strict=True):
+            words[address] = f"'s3://crm-dr/odoo?endpoint=http://127.0.0.1:{store.port}'"
+        return Guide(PAGE, self.shell, words)
 
     async def add_lead(self, database: str, name: str) -> int:
         content = self.leads.setdefault(database, {})[name] = os.urandom(200_000)
@@ -121,8 +124,8 @@ class Company:
             shutil.rmtree(self.shell.home / lost)
 
     async def recover_by(self, sheet: str) -> None:
-        *commands, protect = map(html.unescape, re.findall(r'<pre class="command">(.*?)</pre>', sheet, re.DOTALL))
-        for command in commands:
+        *steps, protect = map(html.unescape, re.findall(r'<pre class="command">(.*?)</pre>', sheet, re.DOTALL))
+        for command in steps:
             typed = await self.shell.run(command.replace("/var/lib/postgresql", f"{self.shell.home}/srv"))
             assert typed.code == 0, typed.output
         await self.shell.start(protect.replace(" --service", ""), UP)

@@ -1,17 +1,16 @@
-"""A system that protects one database's folder is told what it lacks, and loses nothing by the remedy of odoo.md."""
+"""A system that protects one database's folder is told what it lacks, and loses nothing by the remedy of upgrade.md."""
 
 from __future__ import annotations
 
 import json
-import re
 import shutil
 from pathlib import Path
 
 import pytest
 
-from tests.support import ROOT
 from tests.support.applications.odoo_tables import attach, create_database
 from tests.support.docs.own_site import application
+from tests.support.docs.pages import blocks
 from tests.support.docs.terminal import UP
 from tests.support.waiting import until
 from threefold.protect.applications.known_applications import Application, presets
@@ -57,7 +56,7 @@ async def test_the_remedy_covers_all_databases_and_keeps_the_earlier_versions() 
         await attach(primary, filestore, "acme", "stays")
         undo_first = await delete("acme", first)
 
-        (table,) = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/howto/odoo.md").read_text(), re.DOTALL)
+        (table,) = (each.text for each in blocks("docs/howto/upgrade.md#odoo-with-the-folder-of-one-database"))
         table = table.replace("/var/lib/odoo/.local/share/Odoo/filestore", str(filestore))
         await has_status(0, "a new database of Odoo would not be protected", *table.splitlines())
         second = await create_database(primary, filestore, "trial")

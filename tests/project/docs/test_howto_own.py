@@ -6,7 +6,7 @@ import pytest
 
 from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import application, own
-from tests.support.docs.pages import blocks
+from tests.support.docs.pages import blocks, spans
 from tests.support.docs.terminal import UP, Terminal, terminal
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD
@@ -28,7 +28,12 @@ async def test_leave() -> None:
         assert init.code == 0, init.output
         up = await shell.start("threefold up dr --admin postgres", UP)
         assert ": protected" in up.output
-        await Guide("docs/howto/leave.md", shell).rest()
+        page = "docs/howto/leave.md"
+        (eject,) = (each.text for each in spans(page) if each.text.startswith("threefold eject"))
+        ejected = await shell.run(eject.replace("/mnt/disk/crm", "exported"))
+        assert ejected.code == 0, ejected.output
+        assert (shell.home / "exported/README.md").exists()
+        await Guide(page, shell).rest()
         assert await up.ended() == 0
         assert await here.primary.sql("SHOW synchronous_standby_names") == [("",)]
         assert await here.primary.sql("SELECT FROM pg_replication_slots") == []
@@ -88,6 +93,7 @@ async def test_a_second_server_and_other_stores() -> None:
         await second.says(STREAMING)
 
         await first.interrupt()
+        await Guide("docs/howto/troubleshoot.md", shell).repeat()
         lost.wipe()
         places = {"/srv/s2": str(lost.data), "127.0.0.1:9201": f"127.0.0.1:{lost.port}"}
         await Guide("docs/howto/replace-a-store.md#restore-a-lost-store", shell, places).start("serving")
@@ -105,7 +111,7 @@ async def _replace(here: Site, shell: Terminal) -> None:
         shell.variable(f"{name}_SECRET", here.secrets[f"{name}_SECRET"])
     bucket = f"'s3://crm-dr/threefold?endpoint={urls['S4']}&at_site=false'"
     page = "docs/howto/replace-a-store.md#replace-a-store"
-    guide = Guide(page, shell, {"sftp://ann@backup.example/~/dr": bucket})
+    guide = Guide(page, shell, {"sftp://dr@three.example.com/home/dr/crm": bucket})
     await guide.run()
 
     (section,) = (block.text for block in blocks(page) if block.language == "toml")

@@ -67,7 +67,7 @@ async def _monitor(system: System) -> None:
     watcher = await guide.start("watching for mass changes")
     assert await watcher.interrupt() == 0
     await guide.rest()
-    guide = system.guide("docs/howto/set-up-two-sites.md")
+    guide = system.guide("docs/howto/set-up-two-sites.md#run-a-sentinel")
     for _ in range(2):
         sentinel = await guide.start("PostgreSQL at this-machine")
         assert await sentinel.interrupt() == 0

@@ -42,7 +42,9 @@ class Reader:
         self.answers = {**key_answers(), "[Pp]assword": PASSWORD, "alerts": "", "Use it": "y", "'s site": "n"}
         images = {"postgres:17-alpine": alpine_image(), "postgres:17-bookworm": official_image()}
         ours = {each: f"{each.split()[0]} {variant_image()}" for each in ("--tag threefold", "image: threefold")}
-        self._words = {**images, **ours, **stores.urls, "change-me": PASSWORD}
+        on_page = re.findall(r"--store (\S+)", commands(f"{PAGE}#protect")[0].text)
+        buckets = dict(zip(on_page, stores.urls.values(), strict=True))
+        self._words = {**images, **ours, **buckets, "change-me": PASSWORD}
         (net.folder / "docker").write_text(_DOCKER)
         (net.folder / "docker").chmod(0o755)
 
@@ -52,6 +54,7 @@ class Reader:
         file = yaml.safe_load(self._ours(block.text))
         file["services"]["app"] |= {"image": variant_image(), **_APPLICATION}
         self.folder.mkdir()
+        (self.folder / "store-key").touch()  # our stores are buckets, which need none
         (self.folder / "compose.yaml").write_text(yaml.safe_dump(file))
 
     def _ours(self, text: str) -> str:
