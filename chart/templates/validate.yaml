@@ -19,7 +19,7 @@
     {{- $faults = append $faults "settings.system.dsn contains a password; hint: use settings.system.password" -}}
   {{- end -}}
   {{- if (default dict $settings.failover).without_quorum | toString | lower | contains "spool" -}}
-    {{- $faults = append $faults "settings.failover.without_quorum cannot be spool: a deleted pod would lose confirmed commits; hint: remove it" -}}
+    {{- $faults = append $faults "settings.failover.without_quorum cannot be spool: a deleted pod would lose saves; hint: remove it" -}}
   {{- end -}}
   {{- if and (include "threefold.hasCatchUp" .) (not (or $settings.catch_up.tls_certificate $settings.catch_up.allow_http)) -}}
     {{- $faults = append $faults "settings.catch_up.tls_certificate is required; hint: to send WAL unencrypted, set settings.catch_up.allow_http" -}}

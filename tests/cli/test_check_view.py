@@ -53,7 +53,7 @@ def test_a_passed_check_stays_if_it_allows_a_loss_or_has_not_looked():
     limits = [
         Finding("files-after-row/shop/storage", Severity.OK, "it writes a file after its row"),
         Finding("files-path/docs", Severity.OK, "not checked here: the agent last ran on app1"),
-        Finding("synchronous-commit", Severity.OK, "remote_write: commits wait only while ..."),
+        Finding("synchronous-commit", Severity.OK, "remote_write: saves wait only while ..."),
     ]
     limits = [replace(each, traits=(Trait.LIMIT,)) for each in limits]
     assert essential(limits, has_second_site=False) == limits

@@ -22,7 +22,7 @@ def test_only_production_is_told_that_no_change_is_lost(role, tmp_path, monkeypa
     monkeypatch.setattr(run, "_stop_servers", lambda *_: ["protect"])
 
     run.down(DownOptions(folder=folder))
-    assurance = "" if role else " No confirmed change is lost."
+    assurance = "" if role else " No confirmed save is lost."
     assert capsys.readouterr().out.strip() == f"Stopped: protect.{assurance}"
 
 

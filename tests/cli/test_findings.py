@@ -22,7 +22,7 @@ def test_unknown_recovery_points_have_a_hint(hint: str, shown: str) -> None:
 
 def test_the_table_of_all_systems_names_each_serious_reason() -> None:
     reasons = (
-        Finding("leader", Severity.CRITICAL, "the DRaaS server was stopped"),
+        Finding("leader", Severity.CRITICAL, "the protection service was stopped"),
         Finding("primary", Severity.UNKNOWN, "password authentication failed"),
         Finding("snapshot", Severity.WARNING, "no snapshot yet"),
     )

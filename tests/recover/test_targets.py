@@ -55,7 +55,7 @@ async def test_each_target_is_reached_exactly() -> None:
         with pytest.raises(BadInput, match="before the first recovery point"):
             async with recover_server(stores, log, Time(info.summary.started - timedelta(hours=1))):
                 pass
-        with pytest.raises(BadInput, match=f"its last commit was at {last:%Y-%m-%d}"):
+        with pytest.raises(BadInput, match=f"its last save was at {last:%Y-%m-%d}"):
             async with recover_server(stores, log, Time(last + timedelta(hours=1))):
                 pass
         with pytest.raises(NotFound, match="the log begins at"):

@@ -102,8 +102,8 @@ def make_app(verb: str = "") -> typer.Typer:
     app = typer.Typer(
         name="threefold",
         cls=_Threefold,
-        help="Disaster recovery for PostgreSQL: every committed change is on two of three independent object stores "
-        "before the commit is confirmed.",
+        help="Disaster recovery for PostgreSQL: each save is on two of three independent object stores "
+        "before it is confirmed.",
         epilog=_EPILOG.format(manual=manual_folder(), verb="demo" if installed_crm() else "init --help"),
         no_args_is_help=True,
         pretty_exceptions_enable=False,

@@ -177,7 +177,7 @@ JOBS: Final = {
 # `up` starts its children in this order.
 PROCESSES: Final = {
     ProcessRole.PROTECT: SystemProcess(
-        description="DRaaS server",
+        description="DRaaS server",  # with another text, `service install` would restart the installed unit
         command="protect --wait",
         secrets=(*_OF_STORES, "alerts", "desk"),
         child="protect",

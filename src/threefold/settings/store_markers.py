@@ -96,7 +96,7 @@ def _require_sources(settings: Settings, name: str, answers: Mapping[str, Answer
     if len(members) == 1:
         raise Refused(
             f"only {members[0]} answers with the log, so {name} cannot be filled, and its disk may have the only copy "
-            "of the last commits",
+            "of the last saves",
             hint=f"mount that disk, or bring back the third store first; if both are lost, see {NEW_LOG_PAGE}",
         )
     if members:

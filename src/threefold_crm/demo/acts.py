@@ -58,15 +58,19 @@ async def start_protection(world: World) -> None:
     narrator.act(
         1,
         "Protection begins",
-        "Three storage servers, a PostgreSQL and the DRaaS server start as separate processes. From then on PostgreSQL "
-        "confirms a commit only when it is on two of the three storage servers.",
+        "Three storage servers, a PostgreSQL and the protection service start as separate processes. From then on "
+        "PostgreSQL confirms a save only when it is on two of the three storage servers.",
     )
     await world.run_step("starting three storage servers", stack.start_stores())
     await world.run_step("creating a PostgreSQL and starting it", stack.start_primary())
-    await world.run_step("starting the DRaaS server: it probes the stores and begins the log", stack.start_protect())
+    await world.run_step(
+        "starting the protection service: it probes the stores and begins the log", stack.start_protect()
+    )
     binaries = stack.primary.server.binaries
     outcome.postgresql = binaries.version
-    narrator.say(f"S1, S2, S3, PostgreSQL {binaries.version} and the DRaaS server run", processes=world.processes())
+    narrator.say(
+        f"S1, S2, S3, PostgreSQL {binaries.version} and the protection service run", processes=world.processes()
+    )
 
     counts, size = await world.run_step("loading sample data into the CRM", asyncio.to_thread(_load, world))
     outcome.rows_loaded, outcome.database_bytes = sum(counts.values()), size
@@ -253,7 +257,7 @@ def _describe(verdict: LedgerVerdict) -> str:
             f"{len(verdict.rows)} tables are exactly as confirmed"
         )
     wrong = [*verdict.lost, *verdict.altered, *verdict.unexplained]
-    return f"confirmed changes were lost: {len(wrong)} rows differ, the first: {wrong[0]}"
+    return f"saves were lost: {len(wrong)} rows differ, the first: {wrong[0]}"
 
 
 async def open_crm(world: World, destroyed_at: float, port: int) -> None:

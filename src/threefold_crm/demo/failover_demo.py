@@ -40,8 +40,8 @@ async def _to_the_second_site(demo: TwoSites) -> None:
     narrator.act(
         1,
         "Two sites",
-        f"A PostgreSQL runs at {one}. The DRaaS server at {other} writes every change to two of three storage servers, "
-        f"and keeps a warm standby. A sentinel observes both from a third place.",
+        f"A PostgreSQL runs at {one}. The protection service at {other} writes every change to two of three "
+        "storage servers, and keeps a warm standby. A sentinel observes both from a third place.",
     )
     await start_sites(demo)
     await customers_ask(demo)

@@ -139,7 +139,7 @@ async def start_sites(demo: TwoSites) -> DeviceClient:
     """Start everything, with a sample company and customers who ask. Returns the administrator's device."""
     narrator, stack = demo.narrator, demo.stack
     one, other = demo.sites
-    narrator.doing("starting three storage servers, PostgreSQL and the DRaaS server")
+    narrator.doing("starting three storage servers, PostgreSQL and the protection service")
     await stack.start_stores()
     await stack.start_primary()
     await stack.start_standby()

@@ -70,7 +70,7 @@ _BOARD: Final = (
 )
 _PRIORITIES: Final = (
     ("Telephone", starter.SERVICE, 600, None, False, "Calls go to the second site."),
-    ("CRM and its database", starter.IT, 900, 0, True, "No confirmed change may be lost."),
+    ("CRM and its database", starter.IT, 900, 0, True, "No save may be lost."),
     ("Customer e-mail", starter.IT, 3_600, 0, False, ""),
     ("Orders and deliveries", starter.SERVICE, 4 * 3_600, 3_600, False, ""),
 )

@@ -31,5 +31,5 @@ async def test_the_first_beacon_is_awaited(parts):
 
 
 async def test_the_wait_ends_without_a_draas_server(parts):
-    with pytest.raises(Unavailable, match="no DRaaS server has reported"):
+    with pytest.raises(Unavailable, match="no protection service has reported"):
         await _leader(parts)

@@ -23,7 +23,7 @@ from threefold.protect.primary.commit_wait import problems
 from threefold.protect.primary.primary_facts import Override
 
 READER = Shell(sudo="sudo ", is_root=False, settings="--config F")
-NAMES = ["leader", "scrub", "commits wait", "threefold check", "the guard", "x: threefold protect", "docs/howto/a.md"]
+NAMES = ["leader", "scrub", "saves wait", "threefold check", "the guard", "x: threefold protect", "docs/howto/a.md"]
 OTHER_STANDBY = "FIRST 2 (threefold, other)"
 AGENT = "FIRST 2 (threefold, threefold_files)"
 
@@ -109,7 +109,7 @@ def test_a_name_is_printed_as_it_is_and_decides_nothing(name: str, whose: str, p
         f"{account.happened} {spelled(account.hint, READER)}",
     ]
     for output in outputs:
-        assert f"commits of {whose} {name} do not wait" in output
+        assert f"saves of {whose} {name} do not wait" in output
         assert overrides[0].reset in output
 
 

@@ -41,7 +41,7 @@ def shown(settings, commits=RELEASED, seen=STOPPED, silent=(), faults=()):
 @pytest.mark.parametrize(("seen", "silent"), [(STOPPED, ()), (None, ("S1", "S2", "S3"))])
 def test_a_release_is_one_cause_with_one_command(settings, seen, silent):
     cause, hint = shown(settings, seen=seen, silent=silent)
-    assert cause.endswith(": Threefold is stopped, and commits do not wait for the stores")
+    assert cause.endswith(": Threefold is stopped, and saves do not wait for the stores")
     assert hint.endswith(f"threefold up {settings.folder} --admin postgres")
 
 

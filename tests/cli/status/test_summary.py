@@ -27,7 +27,7 @@ from threefold.recover.estimate.estimate import DEFAULT_RATES
 ALL = ("S1", "S2", "S3")
 STOPPED = LeaderSeen("stopped", "", 30.0)
 GOING_ON = Commits((GOES_ON,))
-NO_LOSS = "would lose no confirmed change"
+NO_LOSS = "would lose no save"
 
 
 def points_with(snapshots):
@@ -91,14 +91,14 @@ def test_the_command_to_go_on_is_shown_unless_work_goes_on_within_a_minute(print
 
 def test_the_way_out_stands_below_the_headline_and_not_below_another_cause(printed):
     status = stopped(30)
-    other = Finding("loss/1", Severity.WARNING, "3 commits are only in the stores")
+    other = Finding("loss/1", Severity.WARNING, "3 saves are only in the stores")
     text = printed(replace(status, assessment=degraded(status.assessment, [other])))
     assert text.rindex("way out:") < text.index(other.cause)
 
 
 def test_an_outage_hides_neither_another_fault_nor_the_stores_reason(printed):
     status = status_of(silent=ALL, reason="certificate has expired")
-    loss = Finding("loss/1", Severity.WARNING, "3 commits are only in the stores", "threefold list")
+    loss = Finding("loss/1", Severity.WARNING, "3 saves are only in the stores", "threefold list")
     text = printed(replace(status, assessment=degraded(status.assessment, [loss])))
     assert all(each in text for each in (loss.cause, loss.remedy, "S2: certificate has expired"))
 
@@ -144,7 +144,7 @@ def test_the_stores_doubt_reaches_up_which_keeps_no_notes(printed):
 def test_a_spool_is_named_and_its_commits_do_not_wait(printed):
     text = printed(status_of(seen=LeaderSeen("spooling", "", 1.0), silent=("S1", "S2")))
     assert all(each in text for each in ("own disk", "may lose all that was saved"))
-    assert "commits wait" not in text
+    assert "saves wait" not in text
 
 
 def test_local_stores_limit_the_promise(printed):

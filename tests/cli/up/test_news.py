@@ -72,7 +72,7 @@ def test_neither_a_set_up_nor_a_single_observation_is_news(up):
 
 def test_an_outage_is_told_when_it_begins_gets_worse_and_ends(up):
     up.after(status_of())
-    up.log("commits wait: too few stores answer", level="error", reason="S1: away", origin="stores")
+    up.log("saves wait: too few stores answer", level="error", reason="S1: away", origin="stores")
     up.log("trying again", level="warning", reason="the connection to the primary was lost")
     begins, _hint = up.after(status_of(silent=ALL)).splitlines()
     assert begins.endswith("nobody can save: the stores S1, S2 and S3 are unavailable")

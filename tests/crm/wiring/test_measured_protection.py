@@ -27,7 +27,7 @@ from threefold_crm.wiring.measured_protection import CrmProtection
 
 _SYSTEM = 7
 _CLOCK = SystemClock()
-_NOT_WAITING = commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores")
+_NOT_WAITING = commit_finding(Effect.UNCONFIRMED, "saves do not wait for the stores")
 
 
 class _StoppedClock(SystemClock):
@@ -98,8 +98,8 @@ def test_the_level_and_why_commits_wait(status: ProtectionStatus, level: Level, 
 
 def test_the_bell_names_a_fault_once() -> None:
     status = _status("waiting-for-stores", 1)
-    assert len([each for each in status.assessment.reasons if each.text.startswith("commits wait:")]) == 2
-    assert len([each for each in _shown(status).faults if each.text.startswith("commits wait:")]) == 1
+    assert len([each for each in status.assessment.reasons if each.text.startswith("saves wait:")]) == 2
+    assert len([each for each in _shown(status).faults if each.text.startswith("saves wait:")]) == 1
 
 
 def test_protected_expires_without_a_new_measurement() -> None:

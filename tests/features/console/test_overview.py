@@ -39,7 +39,7 @@ from threefold.protect.reports.files_beacon import WantedSet
 from threefold.protect.reports.wait_history import STEP_S, WaitHistory
 
 MARKUP = '<img src=x onerror="alert(1)">'
-NOT_WAITING = Commits((commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores", "threefold check"),))
+NOT_WAITING = Commits((commit_finding(Effect.UNCONFIRMED, "saves do not wait for the stores", "threefold check"),))
 NO_AGENT = assess_files([WantedSet("media", "/media", "threefold_files", True)], {}, Commits((), agents=()), NOW)
 
 
@@ -103,9 +103,9 @@ def test_commands_are_spelled_for_the_shell_of_the_visitor() -> None:
 def test_a_fault_has_its_cause_and_remedy_and_no_rpo() -> None:
     html = _overview(judged(seen=ENDED))
     assert "<h2>Nobody can save</h2>" in html
-    assert "<dfn>DRaaS server:</dfn>" in html
+    assert "<dfn>Protection service:</dfn>" in html
     assert all(each in html for each in (">threefold guard --now</code>", "--release</code>", "/actions/go-on"))
-    assert "The DRaaS server (process 7) has ended: commits wait until one runs." in html
+    assert "The protection service (process 7) has ended: saves wait until one runs." in html
     assert ">threefold protect</code>" in html
     assert "would be lost" not in html
 

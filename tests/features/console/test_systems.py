@@ -144,7 +144,7 @@ async def test_a_console_that_is_not_viewed_sends_no_request() -> None:
             async with console(here, config=config) as running:
                 assert (await request(running.link)).status == 303
                 assert not any(each.requests for each in proxies.values())
-                await until(lambda: _shows(running.url("/overview"), "No DRaaS server has protected"), "state")
+                await until(lambda: _shows(running.url("/overview"), "No protection service has protected"), "state")
                 assert any(each.requests for each in proxies.values())
                 await until(is_quiet, "end of the requests")
 

@@ -75,9 +75,9 @@ def test_a_save_waits_for_the_second_store(times_ms: tuple[int, ...], named: lis
 @pytest.mark.parametrize(
     ("activity", "text"),
     [
-        (ASSUMED, "at 1 commit a second (assumed)"),
-        (Activity(9.66, 0, "sample", 5.2), "at 9.7 commits a second (over 5 s)"),
-        (Activity(0.01, 0, "statistics", 30 * DAY_S), "at 864 commits a day (over 30 days)"),
+        (ASSUMED, "at 1 save a second (assumed)"),
+        (Activity(9.66, 0, "sample", 5.2), "at 9.7 saves a second (over 5 s)"),
+        (Activity(0.01, 0, "statistics", 30 * DAY_S), "at 864 saves a day (over 30 days)"),
     ],
 )
 def test_two_lines_say_how_the_rate_is_known(activity: Activity, text: str) -> None:

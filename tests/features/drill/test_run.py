@@ -353,7 +353,7 @@ async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypat
         assert await leader.look() == await stores.look() == ""
         here.processes[0].signal(signal.SIGSTOP)
         try:
-            assert await asyncio.wait_for(leader.wait(), HANG_S) == "the DRaaS server has stopped reporting"
+            assert await asyncio.wait_for(leader.wait(), HANG_S) == "the protection service has stopped reporting"
             for name in ("S1", "S2"):
                 here.stores[name].stop()
             assert "fewer than two stores answer" in await asyncio.wait_for(stores.look(), 60)

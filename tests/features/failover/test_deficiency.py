@@ -15,7 +15,7 @@ def _missing(stores: int | None = 3, *, standby: bool = True, protected: bool = 
         standby_ready=standby,
         standby_why="no agent maintains a copy",
         protected=protected,
-        protected_why="no DRaaS server is running",
+        protected_why="no protection service is running",
     )
 
 

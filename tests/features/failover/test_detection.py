@@ -220,7 +220,7 @@ def test_a_sentinel_logs_each_change_once() -> None:
     assert first["PostgreSQL at office"] == ("answers, but a commit waits for the stores", False)
     assert first["PostgreSQL at cloud"] == ("is unreachable: its host does not answer", False)
     assert first["store S2"] == ("does not answer, or only with errors", False)
-    assert first["the DRaaS server"] == ("is streaming", True)
+    assert first["the protection service"] == ("is streaming", True)
     assert not list(changes(REPORT, logged))
     well = replace(REPORT, stores={"S1": ProbeResult.OK, "S2": ProbeResult.OK})
     assert list(changes(well, logged)) == [("store S2", "answers", True)]

@@ -196,7 +196,7 @@ SITUATIONS = [
         (all_observe(120, replace(WELL, write=ProbeResult.SILENT, waits=WriteWait.STORES)),),
         DiagnosisKind.SERVICE_DISRUPTION,
         give_up=False,
-        contains="commits may wait",
+        contains="saves may wait",
     ),
     Situation(
         "A commit waits for a stalled disk; queries are answered from memory.",

@@ -125,7 +125,7 @@ async def test_a_site_that_was_lost_a_moment_ago_does_not_look_healthy(with_draa
     """The last beacon is recent and says "streaming", and there is no agent to give a verdict."""
     async with two_sites() as sites:
         refused = await sites.here.refused("failover", "--here")
-        assert refused["error"] == f"{HOME} looks healthy: a DRaaS server receives its changes"
+        assert refused["error"] == f"{HOME} looks healthy: a protection service receives its changes"
         if with_draas_server:
             sites.here.processes[0].kill()
         sites.here.primary.server.kill()

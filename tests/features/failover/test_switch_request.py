@@ -72,7 +72,7 @@ def test_the_operator_is_warned_of_what_a_switch_does_not_do() -> None:
     working = replace(TO_CLOUD, leader=leader_status())
     assert not list(warnings_before(working, strict=True))
     assert "is not shut down" in next(warnings_before(replace(working, planned=True), strict=True))
-    assert "Commits at cloud wait" in next(warnings_before(replace(working, leader_silent=True), strict=True))
+    assert "Saves at cloud wait" in next(warnings_before(replace(working, leader_silent=True), strict=True))
     assert "do not reach the stores" in next(warnings_before(TO_CLOUD, strict=False))
 
 
@@ -80,11 +80,11 @@ def test_the_loss_includes_commits_that_were_confirmed_without_the_stores() -> N
     def lost(**changes: Any) -> str:
         return describe(replace(TO_CLOUD, leader=leader_status(**changes)), NOW, forced=False)["lost"]
 
-    early = CommitReport((commit_finding(Effect.UNCONFIRMED, "commits do not wait for the stores"),))
+    early = CommitReport((commit_finding(Effect.UNCONFIRMED, "saves do not wait for the stores"),))
     assert lost() == "nothing that was confirmed"
-    assert lost(commits=early) == "confirmed changes that the stores lack, because commits do not wait for the stores"
+    assert lost(commits=early) == "saves that the stores lack, because saves do not wait for the stores"
     assert "max_lag at most" in lost(durability="async", rpo_seconds=0.0)
-    assert lost(spool_bytes=2000).startswith("up to 2.0 kB of confirmed changes")
+    assert lost(spool_bytes=2000).startswith("up to 2.0 kB of saves")
     assert describe(TO_CLOUD, NOW, forced=False)["lost"].startswith("unknown")
 
 

@@ -171,7 +171,7 @@ async def test_no_confirmed_order_is_lost_with_the_source_and_the_copy() -> None
         await managed.make_synchronous()
         status = await _status(managed, "protected")
         assert (status["protected"], status["source"]["rpo_seconds"]) == (True, 0)
-        assert "commits wait for the copy" in (await managed.result("source", "remove", code=3))["error"]
+        assert "saves wait for the copy" in (await managed.result("source", "remove", code=3))["error"]
 
         async with managed.application(pause_s=0) as application:
             await managed.stop()  # the copy's sequences fall behind by more than the margin

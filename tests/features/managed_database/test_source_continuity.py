@@ -37,7 +37,7 @@ async def test_a_source_that_went_back_in_time_gets_a_new_copy(major: int, new_o
         await managed.source.set(synchronous_standby_names="threefold_source_crm")
         managed.start()
         await managed.fault("the source went back in time")
-        await managed.follower.wait_for_output("commits wait for the copy", TIMEOUT_S)
+        await managed.follower.wait_for_output("saves wait for the copy", TIMEOUT_S)
         assert await managed.on_copy("SELECT item, count(*) FROM orders GROUP BY 1") == [("lost", 1000)]
 
         await managed.source.set(synchronous_standby_names="")

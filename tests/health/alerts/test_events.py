@@ -39,7 +39,7 @@ CHECKED = ("data-lost", "own-disk", "scrub", "snapshot", "slots", "source", "sto
 FULL_DISK = Finding(
     "own-disk", Severity.WARNING, "the disk of /dr has only 0 B free", "free room", traits=(Trait.DISK_FULL,)
 )
-SYMPTOM = guard_faults.going_on("the DRaaS server did not confirm commits", "")
+SYMPTOM = guard_faults.going_on("the protection service did not confirm saves", "")
 
 
 class Office:
@@ -160,7 +160,7 @@ async def test_a_running_process_marks_its_own_late_all_clear(office) -> None:
 
 
 def test_a_late_all_clear_still_names_the_commits_that_may_be_lost() -> None:
-    caveat = "Another primary may lack the commits of the unprotected period."
+    caveat = "Another primary may lack the saves of the unprotected period."
     entry = FaultEntry(
         id="1",
         fault=f"{EVENT}{OUTAGE}",
@@ -335,7 +335,7 @@ async def test_the_next_leader_ends_what_three_other_processes_began(office) -> 
     office.sender("files")(faults.of_ended_standby("threefold_files", primary, office.setup))
     office.sender()(
         guard_faults.going_on(
-            "the DRaaS server is not connected", "", detail="too few stores answer", origin=Origin.STORES
+            "the protection service is not connected", "", detail="too few stores answer", origin=Origin.STORES
         )
     )
     assert await office.after(30) == ["protection began"]

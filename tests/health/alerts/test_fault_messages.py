@@ -54,7 +54,7 @@ async def test_one_message_for_each_beginning_and_end(tmp_path) -> None:
     events = [(each["event"], each["fault"]) for each in hook.accepted]
     assert events[:2] == [("fault_began", "store/S1"), ("fault_began", "protection")]
     assert sorted(events[2:]) == [("fault_ended", "protection"), ("fault_ended", "store/S1")]
-    assert "DRaaS server" in hook.accepted[1]["summary"]
+    assert "protection service" in hook.accepted[1]["summary"]
     assert hook.accepted[1]["sender"].startswith("threefold sentinel on ")
     assert [mail.get_content().split() for mail in mailbox.mails] == [each["text"].split() for each in hook.accepted]
     assert PASSWORD not in logs
@@ -78,7 +78,7 @@ async def test_a_waiting_server_and_a_system_that_cannot_start_are_not_ready() -
             await answers(first, "/metrics", 200, 'threefold_protected{system="typo"} 0')
 
             second = start(here, "protect", "--wait")
-            await answers(second, "/readyz", 503, "waiting: another Threefold service leads")
+            await answers(second, "/readyz", 503, "waiting: another protection service leads")
             assert "commit_wait" not in await answers(second, "/metrics", 200, 'threefold_leader{system="crm"} 0')
             expected = {("shop", "protection"), ("crm", "snapshot")}
             await until(

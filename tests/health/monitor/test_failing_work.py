@@ -88,13 +88,13 @@ async def test_the_state_is_steady_and_names_the_error_while_it_lasts(world: Wor
     for _ in range(400):
         await world.after(0.25)
         assert server.state() == "unprotected"
-        assert server.not_ready() == "the DRaaS server failed: the primary rejected the password"
+        assert server.not_ready() == "the protection service failed: the primary rejected the password"
     server.error = ValueError("password=hunter2")
     await world.after(40)
-    assert server.not_ready() == "the DRaaS server failed: ValueError"
+    assert server.not_ready() == "the protection service failed: ValueError"
     server.error = None
     await world.after(70)
-    assert server.not_ready() == "the DRaaS server does not report"
+    assert server.not_ready() == "the protection service does not report"
 
 
 @pytest.mark.parametrize("process", ["protect", "sentinel"])

@@ -25,7 +25,7 @@ def test_accepted_keys_and_files_after_their_rows_are_named_without_a_warning() 
     chatwoot = [Application(presets()["chatwoot"], "chat")]
     (keys,), (limit,) = without_keys(chatwoot, ["storage"], ["keys:chat"]), written_after_row(chatwoot)
     assert keys.severity is limit.severity is Severity.OK
-    assert "The row's commit does not wait for such a file" in limit.text
+    assert "The row's save does not wait for such a file" in limit.text
 
 
 @pytest.mark.parametrize(

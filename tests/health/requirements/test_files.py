@@ -55,7 +55,7 @@ async def test_what_would_be_left_out_is_named_and_escaped(media: LocalSet, monk
     unreadable, link, remote = await _found(media)
     assert r"cannot read 1 path (odd\xff\n)" in unreadable
     assert "1 link (elsewhere)" in link
-    assert "commits cannot wait for files on nfs4" in remote
+    assert "saves cannot wait for files on nfs4" in remote
     assert len(await _found(replace(media, waits=False))) == 2
 
 

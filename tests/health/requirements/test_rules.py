@@ -139,11 +139,11 @@ BOTH = "FIRST 2 (threefold, threefold_files)"
         (BOTH, (AGENT,), True, ""),
         (BOTH, (AGENT, replace(AGENT, state="startup")), True, ""),
         ("ANY 1 (threefold)", (AGENT,), False, ""),
-        (BOTH, (), True, "warning .*commits hang until it runs -- shell: threefold files run"),
+        (BOTH, (), True, "warning .*saves hang until it runs -- shell: threefold files run"),
         (BOTH, (replace(AGENT, confirms=False),), True, "warning .*until its first scan is on two stores"),
-        (BOTH, (), False, r"critical .*commits hang.*'ANY 1 \(threefold\)'"),
+        (BOTH, (), False, r"critical .*saves hang.*'ANY 1 \(threefold\)'"),
         (BOTH, (AGENT, AGENT), True, "critical 2 standbys have the application_name threefold_files"),
-        ("ANY 1 (threefold)", (AGENT,), True, "warning commits do not wait for the files of \\w+ ALTER.*FIRST 2"),
+        ("ANY 1 (threefold)", (AGENT,), True, "warning saves do not wait for the files of \\w+ ALTER.*FIRST 2"),
         ("ANY 1 (threefold)", (), True, "warning .*once `threefold files run` confirms, or they hang"),
         ("ANY 1 (threefold, threefold_files)", (AGENT,), True, "critical .*FIRST 2"),
     ],
@@ -257,7 +257,9 @@ def test_other_problems_are_reported_with_a_remedy(facts: Facts, name: str, leve
 def test_a_starting_server_is_named_in_place_of_the_agents_scan(ours: tuple[StandbyFacts, ...]) -> None:
     facts = replace(with_settings(synchronous_standby_names=BOTH), standbys=(*ours, replace(AGENT, confirms=False)))
     findings = judge(facts, sync=True, application_name="threefold", awaited=("threefold_files",), is_starting=True)
-    assert [each.cause for each in findings if each.is_fault] == ["the DRaaS server is starting, and does not lead yet"]
+    assert [each.cause for each in findings if each.is_fault] == [
+        "the protection service is starting, and does not lead yet"
+    ]
 
 
 def test_an_absent_standby_of_the_user_is_named() -> None:

@@ -84,10 +84,10 @@ def _text(lines: list[Any]) -> str:
         ({"starting": True}, "degraded", None, "first scan"),
         ({"commits": _linked(confirms=False)}, "degraded", None, "first scan"),
         ({"commits": _linked(awaited=False)}, "degraded", 0.2, "= 'FIRST 2 (threefold, threefold_files)'"),
-        ({"commits": _linked(awaited=False, lag_s=7.0)}, "degraded", 7, "commits do not wait for them"),
-        ({"commits": _linked(awaited=False), "store_seconds": 0}, "degraded", None, "commits do not wait for them"),
+        ({"commits": _linked(awaited=False, lag_s=7.0)}, "degraded", 7, "saves do not wait for them"),
+        ({"commits": _linked(awaited=False), "store_seconds": 0}, "degraded", None, "saves do not wait for them"),
         ({"commits": replace(COMMITS, problems=(commit_finding(Effect.BOUNDED, ""),))}, "degraded", 0.2, "not wait"),
-        ({"wanted": replace(WANTED, waits=False)}, "degraded", 0.2, "commits do not wait for them"),  # a managed source
+        ({"wanted": replace(WANTED, waits=False)}, "degraded", 0.2, "saves do not wait for them"),  # a managed source
         ({"waits": False, "scan_seconds": 12}, "degraded", 12.2, "they are scanned"),
         (_problem("root-missing"), "degraded", None, "root-missing"),
         (_problem("unreadable"), "degraded", None, "unreadable"),
@@ -109,7 +109,7 @@ def test_no_output_claims_more_than_was_measured(change: dict[str, Any], state: 
     text = _text(details.protection_lines(status, None))
     assert text.startswith(f"crm: {state}")
     assert said in text
-    assert ("each confirmed change" in text) == ("no confirmed change would be lost" in text) == (rpo_s == 0)
+    assert ("each save" in text) == ("no save would be lost" in text) == (rpo_s == 0)
     line, code = plugin_line.of_one(status)
     assert (code == 0) == (state == "protected")
     assert line.endswith("rpo_attachments=U;;;0") == (rpo_s is None)
@@ -128,7 +128,7 @@ def test_without_files_the_status_says_that_they_are_not_protected() -> None:
     text = _text(details.protection_lines(redmine, None))
     assert text.startswith("crm: only the database is protected")
     assert "Redmine in database tickets keeps attachments and keys in files outside the database" in text
-    assert "no confirmed change would be lost" not in text
+    assert "no save would be lost" not in text
 
 
 @pytest.mark.parametrize("sets", [["configuration"], ["configuration", "configuration-tickets"]])
@@ -137,6 +137,6 @@ def test_sets_of_keys_alone_do_not_protect_the_attachments(sets: list[str]) -> N
     assert may_lack_files(sets)
     text = _text(details.protection_lines(replace(_status(), applications=lacking_files(redmine, sets)), None))
     assert "Redmine in database tickets keeps attachments in files outside the database" in text
-    assert not any(claim in text for claim in ("with its files", "no confirmed change would be lost"))
+    assert not any(claim in text for claim in ("with its files", "no save would be lost"))
     assert lacking_files(redmine, [*sets, "uploads"]) == ()
     assert not may_lack_files([*sets, "uploads"])

@@ -61,7 +61,7 @@ def test_nobody_can_save_is_said_only_when_it_was_measured(found: Commits, leade
 def test_with_a_spool_failed_stores_do_not_mean_that_commits_wait(state: str, age_s: float) -> None:
     failed = tuple(replace(each, answers=False, wrote_s=60) for each in STORES)
     found = whole(commits("ANY 1 (threefold)", SERVER), LeaderSeen(state, "", age_s), failed, has_spool=True)
-    assert not [each.text for each in found.reasons if "commits wait" in each.text]
+    assert not [each.text for each in found.reasons if "saves wait" in each.text]
     assert (found.holds, found.nobody_can_save, found.way_out) == (False, False, "")
 
 
@@ -86,7 +86,7 @@ def test_the_primary_shows_a_wait_that_no_store_can_explain() -> None:
     assert whole(replace(streaming, waiting_s=8)).protection is Protection.PROTECTED  # a long statement commits
 
 
-@pytest.mark.parametrize(("full", "cause"), [(1, "does not report"), (3, "commits wait: 3 stores are full")])
+@pytest.mark.parametrize(("full", "cause"), [(1, "does not report"), (3, "saves wait: 3 stores are full")])
 def test_full_stores_explain_a_silent_leader(full: int, cause: str) -> None:
     faults = [room_finding(each.name, Room(free=0, used=0)) for each in STORES[:full]]
     core = Core(commits("ANY 1 (threefold)", SERVER), replace(LEADER, age_s=60), STORES)
@@ -130,7 +130,7 @@ def test_a_stand_in_is_no_stranger_and_commits_do_not_wait() -> None:
     found = whole(commits(stand_in=True), replace(LEADER, state="waiting-for-stores"))
     assert (found.protection, found.goes_on, found.nobody_can_save) == (Protection.UNPROTECTED, True, False)
     assert found.reasons[0].text.startswith("work goes on unprotected")
-    assert not any("commits wait" in each.text for each in found.reasons)
+    assert not any("saves wait" in each.text for each in found.reasons)
 
 
 @pytest.mark.parametrize(("guard", "words"), [("", "no guard"), (HELD_GUARD_SESSION, "held back"), (GUARD_SESSION, "")])
@@ -170,7 +170,7 @@ def test_a_starting_server_is_the_cause_and_needs_no_further_start(former: Leade
     core = Core(commits(), former, STORES, is_starting=True)
     found = judge(core, Surroundings(Setup(protect="threefold up dr"))).whole
     (event,) = events_of(found.reasons)
-    assert event.cause.text == "commits wait: the DRaaS server is starting, and does not lead yet"
+    assert event.cause.text == "saves wait: the protection service is starting, and does not lead yet"
     assert found.nobody_can_save
     assert "threefold up dr" not in {each.remedy for each in found.reasons}
 

@@ -70,7 +70,7 @@ def test_without_a_streaming_leader_the_database_is_not_protected(
 
 
 def test_a_short_pause_between_epochs_is_only_degraded() -> None:
-    blocked = Commits((commit_finding(Effect.BLOCKED, "no DRaaS server is connected"),))
+    blocked = Commits((commit_finding(Effect.BLOCKED, "no protection service is connected"),))
     for age, protection in ((1.0, Protection.DEGRADED), (6.0, Protection.UNPROTECTED)):
         found = assess(blocked, LeaderSeen("between-epochs", "", age), HEALTHY)
         assert (found.protection, found.protected) == (protection, False)
@@ -94,7 +94,7 @@ def test_a_fence_is_the_only_reason_for_the_absent_draas_server() -> None:
     barred = Barred("the primary is fenced", hint="use --take-over")
     leader = LeaderSeen("waiting-for-primary", f"{barred.message}; {barred.hint}", 1.0, barred=barred.finding)
     (reason,) = assess(Commits((SERVER_ABSENT,)), leader, HEALTHY).reasons
-    assert (reason.text, reason.remedy) == ("commits wait: the primary is fenced", "use --take-over")
+    assert (reason.text, reason.remedy) == ("saves wait: the primary is fenced", "use --take-over")
 
 
 def test_the_state_is_unknown_if_the_leader_has_no_connection_to_a_silent_primary() -> None:
@@ -106,7 +106,7 @@ def test_the_state_is_unknown_if_the_leader_has_no_connection_to_a_silent_primar
     ("commits", "wait"),
     [
         (WAITS, True),
-        (Commits((commit_finding(Effect.BLOCKED, "no DRaaS server is connected"),)), True),
+        (Commits((commit_finding(Effect.BLOCKED, "no protection service is connected"),)), True),
         (Commits((commit_finding(Effect.UNCONFIRMED, "synchronous_standby_names is empty"),)), False),
         (Commits(None, "connection refused"), False),
     ],
@@ -116,7 +116,7 @@ def test_without_a_leader_waiting_commits_are_reported_only_if_the_primary_confi
 ) -> None:
     for leader in (LeaderSeen("stopped", "", 1.0), LeaderSeen("streaming", "", 11.0)):
         texts = " ".join(reason.text for reason in assess(commits, leader, HEALTHY).reasons)
-        assert ("commits wait until one runs" in texts) is wait
+        assert ("saves wait until one runs" in texts) is wait
 
 
 def test_stores_without_writes_are_not_reported_if_no_leader_runs() -> None:

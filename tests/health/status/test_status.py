@@ -72,8 +72,8 @@ class StatusCommand:
         text = self._capsys.readouterr().out
         state = text.removeprefix("Nobody can save. ")
         assert state.startswith(("crm: unprotected", "crm: unknown", "crm: degraded")), text
-        assert "each confirmed change is on two" not in text
-        assert "would lose no confirmed change" not in text
+        assert "each save is on two" not in text
+        assert "would lose no save" not in text
         return "; ".join(reason["text"] for reason in answer["reasons"])
 
     async def until_protected(self) -> None:
@@ -130,7 +130,7 @@ async def test_settings_and_processes_that_end_protection_are_reported(capsys: p
         await _run_sql(env, f"CREATE ROLE app LOGIN PASSWORD '{PASSWORD}'", "CREATE DATABASE crm")
         for count, (done, undone, user) in enumerate(SETTINGS, start=1):
             await _run_sql(env, done)
-            await _until_logged(protecting, "commits no longer wait for the stores", count)
+            await _until_logged(protecting, "saves no longer wait for the stores", count)
             reasons = await status_command.unprotected_reasons()
             assert "do not wait for the stores" in reasons, (done, reasons)
             protecting.signal(signal.SIGSTOP)
@@ -138,9 +138,9 @@ async def test_settings_and_processes_that_end_protection_are_reported(capsys: p
                 await _commit(env, user)  # succeeds without the DRaaS server, so the statement ended protection
             protecting.signal(signal.SIGCONT)
             await _run_sql(env, undone)
-            await _until_logged(protecting, "commits wait for the stores again", count)
+            await _until_logged(protecting, "saves wait for the stores again", count)
             await status_command.until_protected()
-        assert protecting.output.count("commits no longer wait for the stores") == len(SETTINGS)
+        assert protecting.output.count("saves no longer wait for the stores") == len(SETTINGS)
 
         protecting.signal(signal.SIGSTOP)
         assert "is suspended" in await status_command.unprotected_reasons()

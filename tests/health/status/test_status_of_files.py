@@ -73,19 +73,19 @@ async def test_the_status_follows_the_agent_and_its_hints_work(
         assert (files["rpo_seconds"], files["synchronous"], files["files"]) == (0, True, 1)
         checked = env.run("check", "--json")
         await checked.ended()
-        assert "every commit waits for threefold and threefold_files" in checked.output
+        assert "every save waits for threefold and threefold_files" in checked.output
         assert "rows refer to 1 file; all are present" in checked.output
 
         agent.signal(signal.SIGSTOP)
         commit = asyncio.create_task(_commit(env, ""))
-        await _until(status, "commits wait: the files agent threefold_files has stopped confirming")
+        await _until(status, "saves wait: the files agent threefold_files has stopped confirming")
         agent.kill()
-        answer = await _until(status, "commits wait: the files agent threefold_files is not connected")
+        answer = await _until(status, "saves wait: the files agent threefold_files is not connected")
         assert not commit.done()
-        await _follow_hint(env, answer, "commits wait")
+        await _follow_hint(env, answer, "saves wait")
         await asyncio.wait_for(commit, HANG_S)
         answer = await _until(status, "new files are not protected")
-        assert not any("commits" in each["text"] for each in answer["reasons"])
+        assert not any("saves" in each["text"] for each in answer["reasons"])
 
         env.configure()
         answer = await _until(status, "the stores have the set of files media, but the settings do not")

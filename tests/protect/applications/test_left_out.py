@@ -43,7 +43,7 @@ def test_a_forgotten_set_degrades_the_state() -> None:
     status = _status(Coverage())
     for text in (_text(details.protection_lines(status, None)), _overview(status)):
         assert "set:uploads" in text
-        assert "no confirmed change would be lost" not in text
+        assert "no save would be lost" not in text
     assert "database: 0; files that no set protects would be lost" in _text(details.protection_lines(status, None))
     assert plugin_line.of_one(status)[1] == 1
     facts = systems_json([status])

@@ -27,7 +27,7 @@ async def test_a_decision_lasts_until_the_protection_is_back() -> None:
 
         system.protect.signal(signal.SIGHUP)  # its terminal is closed
         last = await system.alert("fault_began", "protection")
-        assert last["summary"].startswith("nobody can save: the DRaaS server has ended")
+        assert last["summary"].startswith("nobody can save: the protection service has ended")
         assert "threefold guard --now" in last["hint"]
         await system.protect.ended()
         waiting = await here.primary.begin_unconfirmed("INSERT INTO uploads VALUES ('waits')")

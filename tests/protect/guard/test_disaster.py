@@ -38,7 +38,7 @@ async def test_a_recovery_says_from_when_on_commits_may_be_missing(cut_off: bool
             await store.ready()
         may_lack, result = (await here.done("list"))["may_lack"], await here.recover()
         assert await here.primary.sql("SELECT path FROM uploads") == [("protected",)]
-        assert any(f"commits after {result['last_commit'][:19]}" in each for each in result["notes"])
+        assert any(f"saves after {result['last_commit'][:19]}" in each for each in result["notes"])
         assert any("max_wait lets work go on" in each for each in may_lack)
         for said in (may_lack, result["notes"]):
             assert any("let work go on unprotected" in each for each in said) is not cut_off

@@ -42,14 +42,14 @@ async def test_work_goes_on_without_the_stores_and_all_of_it_is_recovered_later(
             here.stores[name].stop()
         async with uploads.running(here.primary, system.uploads):
             alert = await system.alert("fault_began", "guard")
-            assert "work goes on unprotected: the DRaaS server did not confirm" in alert["summary"]
+            assert "work goes on unprotected: the protection service did not confirm" in alert["summary"]
             assert "pg_wal grows without a limit" in alert["summary"] or "has room for" in alert["summary"]
             await here.primary.sql(BULK)
             ((in_period,),) = await here.primary.sql("SELECT now()")
             await uploads.progress()
             status = await here.status_when(lambda status: status["guard_stands_in"])
             assert (status["protection"], status["guard_stands_in"], status["way_out"]) == ("unprotected", True, "")
-            assert not any("commits wait" in each["text"] for each in status["reasons"])
+            assert not any("saves wait" in each["text"] for each in status["reasons"])
             for name in ("S2", "S3"):
                 here.stores[name].resume()
             await system.protected_again()

@@ -135,7 +135,7 @@ async def test_without_any_login_the_cause_and_the_sql_come_first() -> None:
         assert await system.protect.ended(120) == 2
 
         status = await here.status_when(lambda status: status["way_out"])
-        assert "the DRaaS server failed" in status["reasons"][0]["text"]
+        assert "the protection service failed" in status["reasons"][0]["text"]
         assert "pg_hba.conf" in status["reasons"][0]["text"]
         assert "guard --now" not in json.dumps(status)
         alert = await system.alert("fault_began", "guard-not-acting")

@@ -218,7 +218,7 @@ async def test_an_earlier_catch_up_is_not_blamed_for_the_fence_of_another_server
 ) -> None:
     async def lead(_: Lsn, *, claimed: Callable[[int], None], **__: object) -> None:
         claimed(9)
-        raise Fenced("another DRaaS server started epoch 10")
+        raise Fenced("another protection service started epoch 10")
 
     async def catch_up_in_epoch_8(_: object, __: int, after: int) -> tuple[bool, bool]:
         assert after > 8

@@ -49,4 +49,4 @@ async def test_commits_wait_and_no_file_is_left_if_the_spool_cannot_be_created(t
     for _ in range(2):
         await manager.begin(7, 1, 1, appender)
     assert (manager.active, manager.kept, list(tmp_path.iterdir())) == (False, None, [])
-    assert events == ["the spool takes no more: commits wait"]
+    assert events == ["the spool takes no more: saves wait"]

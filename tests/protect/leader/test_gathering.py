@@ -52,7 +52,7 @@ async def test_under_async_a_commit_that_waits_for_the_stores_ends_the_gathering
         env.configure(system='durability = "async"\nmax_lag = "20s"')
         protecting = await env.protect()
         assert await entries_for(env, EARLY_COMMIT, 50) < 15
-        assert "commits wait: " not in protecting.output
+        assert "saves wait: " not in protecting.output
         await env.primary.sql(WAITING_COMMIT)
         assert await entries_for(env, EARLY_COMMIT, 30) > 15
         await env.same_as_primary()

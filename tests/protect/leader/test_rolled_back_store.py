@@ -172,7 +172,7 @@ async def test_a_recovery_leaves_it_out_or_says_what_it_cannot_prove(rented: Ren
     await env.recover()
     said = env.processes[-1].output
     assert "S1 was set back to an older state" in said
-    assert ("the last commits may be missing" in said) == is_other_lost
+    assert ("the last saves may be missing" in said) == is_other_lost
     await clients.check_commits()
     assert isinstance(await rented.format_of("S1"), bytes), "a recovery changes nothing in the stores"
 

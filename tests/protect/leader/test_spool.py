@@ -54,7 +54,7 @@ async def test_commits_continue_and_the_spool_is_declared_and_drained() -> None:
             await clients.progress(30)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("commits are kept on this disk alone")
+            await protecting.wait_for_output("saves are kept on this disk alone")
             await clients.progress(100)
             await until(lambda: _is_spooling(env), "a beacon with the state spooling")
             (declared,) = await _degraded_markers(env, "S1")
@@ -86,10 +86,10 @@ async def test_spool_exceeds_memory_and_commits_wait_when_it_is_full() -> None:
         protecting = await env.protect()
         await _stop_two_stores(env)
         first = asyncio.create_task(env.primary.sql(f"CREATE TABLE one AS {twenty_megabytes}"))
-        await protecting.wait_for_output("commits are kept on this disk alone")
+        await protecting.wait_for_output("saves are kept on this disk alone")
         await asyncio.wait_for(first, HANG_S)
         second = asyncio.create_task(env.primary.sql(f"CREATE TABLE other AS {twenty_megabytes}"))
-        await protecting.wait_for_output("the spool takes no more: commits wait")
+        await protecting.wait_for_output("the spool takes no more: saves wait")
         assert not second.done()
         await _restart_two_stores(env)
         await asyncio.wait_for(second, 60)
@@ -110,7 +110,7 @@ async def _fill_disk(small: Path) -> None:
             await clients.progress(20)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("commits are kept on this disk alone")
+            await protecting.wait_for_output("saves are kept on this disk alone")
             await clients.progress(20)
             filling = asyncio.create_task(
                 env.primary.sql(
@@ -118,7 +118,7 @@ async def _fill_disk(small: Path) -> None:
                     " FROM generate_series(1, 32) k) AS filler FROM generate_series(1, 20000) n"
                 )
             )
-            await protecting.wait_for_output("the spool takes no more: commits wait")
+            await protecting.wait_for_output("the spool takes no more: saves wait")
             assert not filling.done()
             assert protecting.code is None
             await _restart_two_stores(env)
@@ -141,7 +141,7 @@ async def test_spool_of_a_killed_server_is_drained_by_the_next() -> None:
             await clients.progress(30)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("commits are kept on this disk alone")
+            await protecting.wait_for_output("saves are kept on this disk alone")
             await clients.progress(50)
             for _ in range(5):  # the primary removes WAL that the spool confirmed
                 await env.primary.sql("SELECT pg_switch_wal()")
@@ -170,7 +170,7 @@ async def test_spool_is_set_aside_after_a_recovery_without_it() -> None:
             await clients.progress(30)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("commits are kept on this disk alone")
+            await protecting.wait_for_output("saves are kept on this disk alone")
             await clients.progress(50)
             clients.pause()
             await clients.stop()
@@ -210,7 +210,7 @@ async def test_commits_wait_without_a_quorum_by_default() -> None:
             await clients.progress(30)
             await _stop_two_stores(env)
             tried = set(clients.tried)
-            await protecting.wait_for_output("commits wait: too few stores answer")
+            await protecting.wait_for_output("saves wait: too few stores answer")
             beats = set()
             async for _ in Polls("three beacons of the waiting leader", every=0.5):  # a spool takes over within one
                 if (leader := await env.leader()) and leader.state == "waiting-for-stores":

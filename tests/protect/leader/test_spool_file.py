@@ -75,7 +75,7 @@ def test_damage_before_later_frames_matters_only_until_the_spool_is_drained(tmp_
     with spool.path.open("r+b") as file:
         file.seek(spool.path.read_bytes().index(b"\n") + 20)
         file.write(b"\xff")
-    with pytest.raises(Damaged, match="confirmed changes after it"):
+    with pytest.raises(Damaged, match="saves after it"):
         SpoolFile.found(spool.path)
     assert SpoolFile.found(spool.path, drained=True).declaration == _DECLARED
 
@@ -84,7 +84,7 @@ def test_later_frames_are_found_although_the_first_line_and_the_first_frame_are_
     spool = _spool(tmp_path)
     line, _, frames = spool.path.read_bytes().partition(b"\n")
     spool.path.write_bytes(line.replace(b"1000", b"9000") + b"\n" + bytes(20) + frames[20:])
-    with pytest.raises(Damaged, match="confirmed changes after it"):
+    with pytest.raises(Damaged, match="saves after it"):
         SpoolFile.found(spool.path)
 
 
@@ -99,7 +99,7 @@ def test_wal_that_resembles_a_frame_does_not_make_an_incomplete_frame_damage(tmp
 def test_a_hole_that_is_larger_than_a_frame_is_not_taken_for_the_end(tmp_path: Path) -> None:
     spool = _spool(tmp_path)
     os.truncate(spool.path, spool.size + 20 * 2**20)
-    with pytest.raises(Damaged, match="confirmed changes after it"):
+    with pytest.raises(Damaged, match="saves after it"):
         SpoolFile.found(spool.path)
 
 

@@ -34,7 +34,7 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
             env.stores["S3"].stop()
             tried = set(clients.tried)  # requests in transit may still finish
             await _write_without_waiting(env, 150)
-            await protecting.wait_for_output("commits wait: too few stores answer")
+            await protecting.wait_for_output("saves wait: too few stores answer")
             assert clients.acked <= tried
             async for _ in Polls("a beacon that says so"):
                 if (leader := await env.leader()) and leader.state == "waiting-for-stores":
@@ -60,7 +60,7 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
             assert Lsn.parse(written) - Lsn.parse(restart) > 100 * 10**6
             assert protecting.rss() - at_start < 60 * 10**6
             env.stores["S3"].resume()
-            await protecting.wait_for_output("two stores answer again: commits go on")
+            await protecting.wait_for_output("two stores answer again: saves go on")
             await clients.progress(50)
             clients.pause()
             await env.same_as_primary()

@@ -145,8 +145,8 @@ SCANNING = replace(AGENT, sync_state="async", flushed=None)
         ({"senders": (OURS,)}, ["blocked: the files agent threefold_files is not connected.*threefold files run"]),
         ({"senders": (OURS, SCANNING)}, [r"blocked: .*has not confirmed yet.*'ANY 1 \(threefold\)'"]),
         ({"senders": (OURS,), "agents": ()}, [r"blocked: .*no \[\[files]] here.*'ANY 1 \(threefold\)'"]),
-        ({"senders": (AGENT,)}, ["blocked: no DRaaS server"]),
-        ({"senders": ()}, ["blocked: no DRaaS server", "blocked: the files agent"]),
+        ({"senders": (AGENT,)}, ["blocked: no protection service"]),
+        ({"senders": ()}, ["blocked: no protection service", "blocked: the files agent"]),
         ({"lags_s": {"threefold_files": 11.0}}, ["blocked: .*has stopped confirming"]),
         ({"senders": (AGENT, AGENT)}, ["unconfirmed: .*share an application_name"]),
         ({"standby_names": "ANY 1 (threefold, threefold_files)"}, [r"unconfirmed: .*'FIRST 2 \(threefold, threef"]),
@@ -166,7 +166,7 @@ def test_with_a_files_agent_the_problem_names_what_commits_wait_for(
     change: dict[str, Any], expected: list[str]
 ) -> None:
     found = problems(replace(WITH_FILES, **change), sync=True)
-    texts = [f"{effect_of(each)}: {each.text.removeprefix('commits wait: ')} {each.remedy}" for each in found]
+    texts = [f"{effect_of(each)}: {each.text.removeprefix('saves wait: ')} {each.remedy}" for each in found]
     assert all(re.match(pattern, text) for pattern, text in zip(expected, texts, strict=True)), texts
 
 
@@ -212,12 +212,12 @@ def test_each_change_is_logged_once() -> None:
         logged.append((level, event))
 
     ends = commit_finding(Effect.UNCONFIRMED, "synchronous_standby_names is empty", "set it")
-    blocked = commit_finding(Effect.BLOCKED, "no DRaaS server is connected")  # commits still wait
+    blocked = commit_finding(Effect.BLOCKED, "no protection service is connected")  # commits still wait
     for found in ((ends,), (ends,), (), (blocked,), (ends,), (ends,), ()):
         log.observe(found, report)
     assert logged == [
-        ("warning", "commits do not wait for the stores yet"),
-        ("info", "commits wait for the stores"),
-        ("error", "commits no longer wait for the stores"),
-        ("info", "commits wait for the stores again"),
+        ("warning", "saves do not wait for the stores yet"),
+        ("info", "saves wait for the stores"),
+        ("error", "saves no longer wait for the stores"),
+        ("info", "saves wait for the stores again"),
     ]

@@ -68,7 +68,10 @@ async def test_the_status_begins_with_the_errors_of_the_servers_that_do_not_star
 
         status = await here.status_when(lambda status: "failed" in status["reasons"][0]["text"])
         first, *others = status["reasons"]
-        assert (first["text"], first["hint"]) == (f"the DRaaS server failed: {errors[0]['error']}", errors[0]["hint"])
+        assert (first["text"], first["hint"]) == (
+            f"the protection service failed: {errors[0]['error']}",
+            errors[0]["hint"],
+        )
         (agent,) = (each for each in others if f"threefold_files failed: {errors[1]['error']}" in each["text"])
         assert agent["hint"] == errors[1]["hint"]
         assert not any("stopped" in each["text"] for each in status["reasons"])

@@ -18,13 +18,14 @@ from threefold.health.rules.judgement import Setup
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring
 from threefold.kernel.errors import Refused
-from threefold.kernel.output.finding import Finding, Severity
+from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.output.hints import Shell, spelled
 from threefold.kernel.output.remedy import Command, commands_of
 from threefold.protect.leader.heir_admission import Barred
-from threefold.protect.primary.commit_wait import GOES_ON, problems
+from threefold.protect.primary.commit_wait import GOES_ON, CommitReport, problems
+from threefold.protect.primary.primary_facts import Override
 from threefold.protect.reports import leader_beacon
-from threefold.protect.reports.stored_findings import FACTS, finding_from, finding_record
+from threefold.protect.reports.stored_findings import FACTS, finding_from, finding_record, in_earlier_words
 from threefold.storage.room import Room
 
 READER = Shell(sudo="sudo ", is_root=False, settings="--config F", manual="/manual")
@@ -42,7 +43,7 @@ FINDINGS = [
     faults.of_job_age("snapshot", 9.0, 1.0, Command("snapshot")),
     faults.of_ended_standby("threefold", PRIMARY, Setup()),
     faults.of_ended_standby("threefold_files", PRIMARY, Setup()),
-    guard_faults.going_on("the DRaaS server is not connected", "The primary has room for 1 GB more WAL."),
+    guard_faults.going_on("the protection service is not connected", "The primary has room for 1 GB more WAL."),
     on_own_disk(room_finding("S1", Room(free=0, used=1))),
     Refused("no", hint="run `threefold check`, and see docs/howto/a.md").as_finding("other", Severity.WARNING),
 ]
@@ -59,14 +60,45 @@ def _facts(finding: Finding) -> dict[str, object]:
     }
 
 
+def _read_again(status: leader_beacon.LeaderStatus) -> leader_beacon.LeaderStatus:
+    keyring = Keyring(bytes(32))
+    return leader_beacon.BEACON.decode(leader_beacon.BEACON.encode(status, keyring, bytes(NONCE_BYTES)), keyring)
+
+
 @pytest.mark.parametrize("finding", FINDINGS, ids=lambda each: each.text[:50])
 def test_a_finding_is_read_with_its_facts_whichever_release_has_stored_it(finding: Finding) -> None:
     record = json.loads(json.dumps(finding_record(finding)))
     assert _facts(finding_from(record)) == _facts(finding)
     assert commands_of(finding_from(record).remedy) == commands_of(finding.remedy)
 
-    del record[FACTS]
+    del record[FACTS]  # as an earlier release copies it
     assert _facts(finding_from(record)) == _facts(finding)
+
+    record |= {name: in_earlier_words(record[name]) for name in ("cause", "consequence")}  # as it words its own
+    assert _facts(finding_from(record)) == _facts(finding)
+
+
+@pytest.mark.parametrize(
+    "cause",
+    ["the DRaaS server is not connected", "the protection service is not connected"],
+    ids=["earlier", "present"],
+)
+def test_the_period_of_a_guard_keeps_its_cause_in_both_wordings(cause: str) -> None:
+    found = guard_faults.going_on(cause, "")
+    assert (found.origin, found.plain_failure) == (Origin.SERVICE, "Threefold is not connected")
+
+
+def test_a_beacon_has_the_words_by_which_an_earlier_release_decides() -> None:
+    named_like_a_fault = Override(None, "saves wait", "synchronous_commit", "off")
+    reported = (GOES_ON, SERVER_ABSENT, *problems(replace(PRIMARY, overrides=(named_like_a_fault,)), sync=True))
+    status = replace(status_of().leader, commits=CommitReport(reported))
+
+    stored = leader_beacon.BEACON.to_stored(status)["puts_per_store"]["+"]["commits"]["problems"]
+    assert [each["text"] for each in stored[:2]] == [
+        "work goes on unprotected: the guard confirms commits, and a loss of the site would lose them",
+        "commits wait: no DRaaS server is connected to the primary",
+    ]
+    assert [each.text for each in _read_again(status).commits.problems] == [each.text for each in reported]
 
 
 @pytest.mark.parametrize("finding", FINDINGS, ids=lambda each: each.text[:50])
@@ -77,7 +109,7 @@ def test_the_fault_log_keeps_the_facts(finding: Finding) -> None:
 
 
 def test_the_sentences_of_a_record_with_facts_decide_nothing() -> None:
-    finding = Finding("leader", Severity.CRITICAL, "commits wait: too few stores answer", "threefold check")
+    finding = Finding("leader", Severity.CRITICAL, "saves wait: too few stores answer", "threefold check")
     assert _facts(finding_from(finding_record(finding))) == _facts(finding)
 
 
@@ -94,9 +126,9 @@ def test_the_beacon_of_a_barred_server_says_why_commits_wait(is_earlier_release:
     status = replace(
         status_of().leader,
         state="waiting-for-primary",
-        reason=f"{error.message}; {error.hint}",
+        reason=f"{'commits' if is_earlier_release else 'saves'} wait: the primary is fenced; switch over",
         barred=None if is_earlier_release else error.finding,
     )
-    keyring = Keyring(bytes(32))
-    read = leader_beacon.BEACON.decode(leader_beacon.BEACON.encode(status, keyring, bytes(NONCE_BYTES)), keyring)
+    read = _read_again(status)
     assert _facts(read.barred) == _facts(error.finding)
+    assert read.reason.startswith("commits wait: ")  # by which an earlier release knows it

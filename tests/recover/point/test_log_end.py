@@ -93,7 +93,7 @@ def test_a_time_after_the_last_commit_is_accepted_while_the_log_is_complete() ->
     assert checked_end(plan, T0 + 12 * HOUR, T0 + 12 * HOUR).idle
     assert checked_end(plan, None, T0 + 14 * HOUR).idle
     with pytest.raises(
-        BadInput, match="does not reach 2026-11-22T22:00:00Z: its last commit was at 2026-11-22T21"
+        BadInput, match="does not reach 2026-11-22T22:00:00Z: its last save was at 2026-11-22T21"
     ) as raised:
         checked_end(plan, T0 + 11 * HOUR, T0 + 11 * HOUR)
     assert "--to latest" in raised.value.hint

@@ -79,7 +79,7 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
             os.kill(_pid(home, "S1"), signal.SIGKILL)
             for lost in (home.storage("S1"), uploads):
                 shutil.rmtree(lost)
-        assert "Whether commits wait now is unknown" in up.output
+        assert "Whether saves wait now is unknown" in up.output
 
         recovered = replace(primary, server=Server(primary.server.binaries, place / "recovered", primary.server.port))
         try:
@@ -89,10 +89,10 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
                 await up.wait_for_output(RUNNING)
                 check_invariant(await recovered.sql("TABLE attachments") == [("offer.pdf",)], "a row is lost")
                 check_invariant((uploads / "offer.pdf").read_text() == "offer", "a file is lost")
-                assert "each confirmed change is on two of three stores" in up.output
+                assert "each save is on two of three stores" in up.output
                 assert "the protection continues from the stored snapshot" in up.output
                 assert "--new-store S1" in up.output
-            assert "Commits now wait for threefold, threefold_files" in up.output
+            assert "Saves now wait for threefold, threefold_files" in up.output
 
             commit = await recovered.begin_unconfirmed("CREATE TABLE later ()")
             result = await _threefold("down", home.folder, "--release", *ADMIN)
@@ -152,7 +152,7 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
                 await up.wait_for_output(f"{job}: done")
             os.kill(_pid(home, "protect"), signal.SIGKILL)
             await primary.sql("CREATE TABLE after_the_restart ()")
-        assert "Commits now wait" in up.output
+        assert "Saves now wait" in up.output
 
         shutil.rmtree(home.storage("S1"))
         async with _up(home, "The storage servers run: S", "--stores-only"):
@@ -173,7 +173,7 @@ async def test_up_undoes_a_release_and_moves_an_earlier_grant(place: Path) -> No
             for_the_grant = remedy_in(await output_of("check", "--json"), "grant-in-dumps")
         await _threefold("down", home.folder, "--release", *ADMIN)
 
-        cause = "Threefold is stopped, and commits do not wait for the stores"
+        cause = "Threefold is stopped, and saves do not wait for the stores"
         verb, folder, *options = commands_in(remedy_in_text(await output_of("status"), "released", cause), "up")[0]
         assert commands_in(for_the_grant, "up") == [[verb, *options]]
         async with _up(Home.at(Path(folder)), RUNNING, *options) as up:

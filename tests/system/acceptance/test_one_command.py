@@ -210,9 +210,7 @@ async def test_a_repeated_command_neither_uses_an_outdated_database_nor_deletes_
             assert await first.ended() == 0, first.output
             await site.save("b")
             refusal = await here.run("recover", *options, code=3, **OPENS)
-            assert ("lacks the latest commits" in refusal["error"], "--reuse" in refusal["hint"]) == (True, True), (
-                refusal
-            )
+            assert ("lacks the latest saves" in refusal["error"], "--reuse" in refusal["hint"]) == (True, True), refusal
             other = await here.run("recover", *options, "--to", "immediate", code=3, **OPENS)
             assert "data" in other["error"]
         finally:

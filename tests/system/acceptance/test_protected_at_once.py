@@ -97,7 +97,7 @@ async def test_a_second_disaster_before_the_new_snapshot_loses_nothing(place: Pa
         # The snapshot cannot end, so the period lasts as long as the test needs.
         async with here.up("dr", *ADMIN, THREEFOLD_SNAPSHOT__READ_RATE="32kB/s") as up:
             assert CONTINUES in unwrapped(up.output)
-            assert "each confirmed change is on two of three stores" in unwrapped(up.output)
+            assert "each save is on two of three stores" in unwrapped(up.output)
             assert "checking the primary" not in up.output
             await site.save("third")
             await site.run("dr", "prune")
@@ -137,7 +137,7 @@ async def test_a_snapshot_that_only_one_store_has_is_replaced_before_up_reports(
         async with here.up("dr", *ADMIN) as up:
             said = unwrapped(up.output)
             assert "People can work meanwhile" in said
-            assert "only one store has parts" in said.partition("making commits wait")[2]
+            assert "only one store has parts" in said.partition("making saves wait")[2]
             assert await site.snapshot_timelines("dr") == [1, 2]
 
 

@@ -20,7 +20,7 @@ async def test_the_chosen_history_is_recovered(browser: Browser) -> None:
         async with console(here) as running, browser_user(browser, running.link) as person:
             page = person.page
             await page.goto(running.url(f"/actions/recover-application?into={here.primary.folder}/new"))
-            await expect(page.locator(".histories")).to_contain_text("2 commits that history 2 lacks")
+            await expect(page.locator(".histories")).to_contain_text("2 saves that history 2 lacks")
             await expect(page.get_by_role("button", name="Recover the application")).to_have_count(0)
             await person.check_layout("console-histories")
             await person.check_accessibility()

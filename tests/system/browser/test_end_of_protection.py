@@ -41,7 +41,7 @@ LIMIT_S = 5.0
 STANDBYS = "FIRST 2 (threefold, threefold_files)"
 CLAIM = re.compile(
     r"\bProtected\b|(\bis|\bare|:|\d) protected\b"
-    r"|[Ee]ach confirmed change is on two|[Nn]o confirmed change would be lost"
+    r"|[Ee]ach save is on two|[Nn]o save would be lost"
 )
 _MENU = re.compile(r'<nav class="console-menu".*?</nav>', re.DOTALL)
 # After the page's own timers that are due, so that a busy machine does not read it before them.

@@ -140,7 +140,7 @@ def test_all_missing_values_are_named_at_once() -> None:
         ("settings.system.dsn=postgresql://a:hunter2@b/c", "settings.system.dsn contains a password"),
         ("settings.alerts.secret.secretName=a", "invalid reference in settings.alerts.secret"),
         ("settings.keys.master.configMapName=a", "invalid reference in settings.keys.master"),
-        ("settings.failover.without_quorum=spool", "a deleted pod would lose confirmed commits"),
+        ("settings.failover.without_quorum=spool", "a deleted pod would lose saves"),
         ("settings.catch_up.tls_certificate=", "settings.catch_up.tls_certificate is required"),
         ("settings.system.name=CRM", "/settings/system/name"),
         ("databaseCa.secretName=a", "/databaseCa"),

@@ -134,9 +134,7 @@ def _protect(company: RedmineCompany) -> str:
     report = server.enter(with_words(_INIT, company.words))
     assert report.count("passes all tests") == 3
     (company.answers["[Pp]assphrase"],) = re.findall(r"Recovery passphrase: +(\S+)", report)
-    assert "each confirmed change is on two of three stores" in server.enter(
-        "sudo threefold up dr --admin postgres --service"
-    )
+    assert "each save is on two of three stores" in server.enter("sudo threefold up dr --admin postgres --service")
     _until_three_stores_protect(server)
     return server.user("sudo cat dr/recovery-sheet.html")
 

@@ -75,7 +75,7 @@ async def test_the_log_of_the_newest_epoch_is_kept_without_a_snapshot() -> None:
         await system.snapshot(at=T0 + 5 * day * DAY, start=begin, stop=Lsn(begin + 100))
     report = await prune(system, T0 + 20 * DAY)
     assert not any(key.startswith("wal/") for key in report.marked)
-    assert any("the DRaaS server's epoch began before them" in note for note in report.notes)
+    assert any("the protection service's epoch began before them" in note for note in report.notes)
     await (await EpochWriter(system.stores).begin()).end()
     report = await prune(system, T0 + 20 * DAY, fork_bytes=4 * SEGMENT)
     assert [key for key in report.marked if key.startswith("wal/")] == [f"wal/00000001/{n:010x}" for n in range(6)]

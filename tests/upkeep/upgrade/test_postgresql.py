@@ -107,7 +107,7 @@ async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newe
         here.primary = new
 
         accept = build.start("upgrade", "accept")
-        await accept.wait_for_output("waiting for the DRaaS server")
+        await accept.wait_for_output("waiting for the protection service")
         accept.kill()
         assert "synchronous_standby_names is empty" in accept.output
         refusal = await build.run(*nowhere, code=3)
@@ -124,7 +124,7 @@ async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newe
         obstacle.unlink()
         protect = await here.protect()
         await build.run("upgrade", "accept")
-        assert "commits do not wait" in (await build.run("upgrade", "finish", code=3))["error"]
+        assert "saves do not wait" in (await build.run("upgrade", "finish", code=3))["error"]
         await here.sync()
         await build.run("upgrade", "finish")
         await _note(here, "first of 18")

@@ -40,7 +40,7 @@ class CatchUpOptions(SystemOptions, work="run:catch_up"):
     ] = None
     server: Annotated[
         list[str] | None,
-        typer.Option(help="Ask this DRaaS server instead of the stores. Repeat it for each server.", metavar="URL"),
+        typer.Option(help="Ask this protection service instead of the stores. Repeat it for each one.", metavar="URL"),
     ] = None
     token_file: Annotated[
         Path | None,

@@ -64,7 +64,10 @@ async def _catch_up(given: CatchUpOptions, opened: _Source, logins: list[str], t
         message = f"the replica may lack confirmed commits: {error.message}"
         if given.if_unavailable is IfUnavailable.PROMOTE:
             return run.CatchUpResult("unavailable", warnings=(message,))
-        hint = "`threefold status` shows the stores and DRaaS servers; to promote anyway, add --if-unavailable promote"
+        hint = (
+            "`threefold status` shows the stores and protection services; to promote anyway, add "
+            "--if-unavailable promote"
+        )
         raise Unavailable(message, hint=hint) from None
 
 

@@ -88,7 +88,7 @@ def _rows(title: str, *headers: str, money_at: Iterable[int] = ()) -> Table:
 
 def _yearly_costs(report: CostReport) -> Table:
     costs, assumed = report.costs, report.assumed
-    machines = f"the DRaaS server, {money(report.prices.draas)} a month"
+    machines = f"the protection service, {money(report.prices.draas)} a month"
     if report.plan.standby == "warm":
         machines += f"; the warm standby, {money(report.prices.standby)}"
     providers = ", ".join(
@@ -129,7 +129,7 @@ def _yearly_costs(report: CostReport) -> Table:
 
 def _data_loss(report: CostReport) -> str:
     if not report.plan.rpo_s:
-        return "no confirmed change is lost"
+        return "no confirmed save is lost"
     lost = lost_changes(report.measured, report.plan)
     return f"the last {short(report.plan.rpo_s)} may be lost, at least {money(lost)} changes"
 
@@ -203,9 +203,9 @@ def _protection_options(report: CostReport) -> list[Table | str]:
         limits.append("If the RTO is unknown, downtime is not included, and the total is too low.")
     commits_s = report.measured.commits_s
     if commits_s is not None:
-        limits.append(f"Sync is priced for {commits_s:,.2f} commits a second, by the primary's statistics.")
+        limits.append(f"Sync is priced for {commits_s:,.2f} saves a second, by the primary's statistics.")
     elif report.plan.durability == "async":
-        limits.append("The rate of commits is unknown, so sync can cost much more, and async can lose more changes.")
+        limits.append("The rate of saves is unknown, so sync can cost much more, and async can lose more changes.")
     else:
         limits.append("The changes that async can lose are a lower bound: several changes can share a log entry.")
     return [rows, *why, *limits, "Async needs fewer writes, unless the application sets synchronous_commit = on."]

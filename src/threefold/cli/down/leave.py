@@ -45,7 +45,7 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
     removed = remove_services(home, RestartCallbacks(output.warn, output.note))
     stopped = stop_servers() + ["guard"] * stop_guard(home.settings)
     lines += [f"Removed {plural(len(removed), 'unit')} of systemd."] if removed else []
-    assurance = "" if stores_may_lack_commits(home.settings) else " No confirmed change is lost."
+    assurance = "" if stores_may_lack_commits(home.settings) else " No confirmed save is lost."
     lines += [f"Stopped: {', '.join(stopped)}.{assurance}"] if stopped else []
     lines += [] if stopped or removed else [f"No server of {home.folder} runs."]
     facts |= {"folder": home.folder, "stopped": stopped, "removed": removed}
@@ -81,7 +81,7 @@ def _clean_primary(
     if administrator is not None and given.drop_role:
         dropped["role"] = execute(administrator.drop_role(primary), output)
         if facts["commits_wait"] is None:  # the role was gone before; the administrator has seen that nothing waits
-            facts, lines = {"commits_wait": False}, ["Commits do not wait for Threefold."]
+            facts, lines = {"commits_wait": False}, ["Saves do not wait for Threefold."]
     elif not facts["commits_wait"]:
         lines += ["To remove its role and that role's lines in pg_hba.conf, add --drop-role."]
     names = {"slot": slot, "role": primary.parameters.get("user", "")}

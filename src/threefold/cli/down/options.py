@@ -42,7 +42,7 @@ class DownOptions(Options, work="run:down"):
     folder: HomeFolder = CURRENT_FOLDER
     release: Annotated[
         bool,
-        typer.Option("--release", help="Let the primary's commits return without Threefold, and remove the services."),
+        typer.Option("--release", help="Let the primary's saves return without Threefold, and remove the services."),
     ] = False
     drop_slot: Annotated[
         bool, typer.Option("--drop-slot", help="With --release: drop the replication slot, which keeps WAL.")

@@ -97,7 +97,7 @@ def unretire(given: DownOptions) -> None:
     with _writing_folder(home):
         files.set_retired(is_retired=False)
     lines = [
-        "The retirement is taken back. This database is still replaced: its commits wait.",
+        "The retirement is taken back. This database is still replaced: its saves wait.",
         f"  the next steps:  {escape(Command('status', '--config', home.config))}",
     ]
     unchanged = ["This database is not retired; nothing was changed."]

@@ -93,7 +93,7 @@ def _assurance(home: Path) -> str:
     with suppress(ThreefoldError):
         if stores_may_lack_commits(load(home / local_files.SETTINGS)):
             return ""
-    return " No confirmed change is lost."
+    return " No confirmed save is lost."
 
 
 def _services_without_up(home: Path) -> list[str]:

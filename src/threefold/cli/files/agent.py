@@ -88,7 +88,7 @@ async def _until_change(agent: Agent, parts: Components, reload: SettingsReload)
         log_event(
             f"{joining} is not in these settings: files need both of {' and '.join(parts.stores)}",
             level="warning",
-            hint="copy the [[store]] sections from the DRaaS server's settings",
+            hint="copy the [[store]] sections from the protection service's settings",
         )
     newest = parts.settings
 

@@ -41,7 +41,7 @@ _TIMEOUT_S: Final = 40.0
 _UNABLE_S: Final = 8.0  # a guard that expects to fail still tries
 _POLL_S: Final = 0.2
 _SESSION: Final = "threefold decision"
-_DEPOSED_HINT: Final = "commits would be lost here: stop the application, and see `threefold status`"
+_DEPOSED_HINT: Final = "saves would be lost here: stop the application, and see `threefold status`"
 _UNRECORDED: Final = (
     "Too few stores answer to tell whether another site has taken over. A recovery can warn of this period only if "
     "at least one store answers during it."
@@ -68,10 +68,10 @@ async def _go_on(given: GuardOptions) -> None:
     async with aclosing(await _open_session(primary)) as session:
         reading = await session.read()
         if deposed := knowledge.deposed(reading.server):
-            raise Refused(f"this primary must not confirm commits: {deposed}", hint=_DEPOSED_HINT)
+            raise Refused(f"this primary must not confirm saves: {deposed}", hint=_DEPOSED_HINT)
         await _require_our_wait(primary)
         if not reading.ours or works:
-            text = "The protection works, and commits return" if reading.ours else "Commits do not wait for Threefold"
+            text = "The protection works, and saves return" if reading.ours else "Saves do not wait for Threefold"
             output.result({"going_on": False, "pid": guard_pid(settings)}, f"{text}: nothing was changed.")
             return
         await _hand_over(given, primary, session, reading)
@@ -132,7 +132,7 @@ async def _hand_over(given: GuardOptions, primary: PrimaryAddress, session: Guar
     _decide(files)
     if not is_running(files) or guard_is_frozen(files):
         start_guard(files, given.config)
-    given.output.note("waiting until commits return")
+    given.output.note("waiting until saves return")
     deadline = clock.monotonic() + _TIMEOUT_S
     unable_since = inf
     while clock.monotonic() < deadline:
@@ -144,11 +144,11 @@ async def _hand_over(given: GuardOptions, primary: PrimaryAddress, session: Guar
         unable_since = min(unable_since, clock.monotonic()) if is_unable else inf
         if clock.monotonic() - unable_since > _UNABLE_S:
             hint = Remedy.of_steps(await _way_out(primary), Remedy(Command("check").quoted, " shows why"))
-            raise Unavailable("the guard gets no WAL sender, so it cannot confirm commits", hint=hint)
+            raise Unavailable("the guard gets no WAL sender, so it cannot confirm saves", hint=hint)
         await clock.sleep(_POLL_S)
     otherwise = setup_of(settings).release or await _way_out(primary)
     raise Unavailable(
-        f"commits still wait after {_TIMEOUT_S:g} s",
+        f"saves still wait after {_TIMEOUT_S:g} s",
         hint=f"see the guard's log, {files.log} or the journal; otherwise {otherwise}",
     )
 

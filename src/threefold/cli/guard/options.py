@@ -26,6 +26,6 @@ class GuardOptions(SystemOptions, work="run:guard"):
         typer.Option(
             "--now",
             help='Let work go on at once, also with max_wait = "forever", until the protection is back. The command '
-            "returns when commits do; the guard stays in the background.",
+            "returns when saves do; the guard stays in the background.",
         ),
     ] = False

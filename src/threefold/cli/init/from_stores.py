@@ -397,8 +397,7 @@ def _refuse_unread(
         check = f"check {question} and the key of {' and of '.join(unread)}, and repeat the command. " * bool(unread)
         steps.append(f"{check}{host_key}Only if no second store is left, {last}")
         raise Unavailable(
-            f"only {lone.address} was read, and it may lack the newest settings and the last commits; "
-            "no folder was made",
+            f"only {lone.address} was read, and it may lack the newest settings and the last saves; no folder was made",
             hint="\n".join(steps),
         )
 
@@ -490,7 +489,7 @@ def _one_store(made: Made) -> str:
     if made.newer:
         second = f"Give the key of {made.newer[0].store.name} first; only if that is lost too, recover --from {name}."
     return (
-        f"Only {name} was read, and it may lack the newest settings and the last commits. {second} "
+        f"Only {name} was read, and it may lack the newest settings and the last saves. {second} "
         "With one store, the recovered database needs a new log to be protected: "
         f"{NEW_LOG_PAGE}"
     )

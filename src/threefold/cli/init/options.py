@@ -190,7 +190,7 @@ class InitOptions(Options, work="run:init"):
     max_wait: Annotated[
         str | None,
         typer.Option(
-            help="How long a commit waits before work goes on unprotected, with an alert: at least 5s, or forever. "
+            help="How long a save waits before work goes on unprotected, with an alert: at least 5s, or forever. "
             "Default: a terminal asks, and proposes 30s; otherwise forever.",
             metavar="TIME",
             rich_help_panel=_FAULTS,

@@ -68,10 +68,10 @@ def _rate(activity: Activity) -> str:
     """Describe the rate of commits, and how it is known."""
     rate = activity.commits_s
     if rate < 0.1:
-        text = f"{plural(round(rate * DAY_S), 'commit')} a day"
+        text = f"{plural(round(rate * DAY_S), 'save')} a day"
     else:
         rounded = round(rate, 1 if rate < 10 else 0)
-        text = f"{rounded:,g} {'commit' if rounded == 1 else 'commits'} a second"
+        text = f"{rounded:,g} {'save' if rounded == 1 else 'saves'} a second"
     bases = {
         "statistics": f"over {plural(round(activity.period_s / DAY_S), 'day')}",
         "sample": f"over {activity.period_s:.0f} s",

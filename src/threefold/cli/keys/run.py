@@ -92,9 +92,9 @@ async def _prepare_key(given: RotateOptions) -> None:
     output.report(
         facts,
         f"Key [bold]{keyring.newest}[/] is prepared: it is stored in {path}, and wrapped in every store.\n"
-        f"No data is encrypted with it yet. Copy {path} to every host that has one (the second DRaaS server, the other "
-        "site's agent, sentinels, the CRM, files agents) and restart the processes there; a files agent reloads it. "
-        "Then run: threefold keys rotate --activate",
+        f"No data is encrypted with it yet. Copy {path} to every host that has one (the second protection service, "
+        "the other site's agent, sentinels, the CRM, files agents) and restart the processes there; a files agent "
+        "reloads it. Then run: threefold keys rotate --activate",
         *(_file_is_outdated(settings) if new_shares else ()),
     )
 

@@ -104,7 +104,7 @@ def _describe(points: RecoveryPoints) -> str:
         if each.damaged_pages
     ]
     if usable := points.usable:
-        last = moment(until) if until else "the last commit"
+        last = moment(until) if until else "the last save"
         lines.append(f"Any moment from {moment(usable[0].stopped)} ({usable[0].stop}) to {last} can be recovered:")
         # A recovery chooses the newest snapshot before its target, also one that has lost data.
         lost = points.integrity.of(DATABASE).snapshots
@@ -159,7 +159,7 @@ def _earlier_lines(extent: Extent, summaries: Sequence[Summary]) -> list[str]:
             programs = f", with the programs of PostgreSQL {major}" if len(extent.systems) > 1 else ""
             lines.append(
                 f"An earlier part of the log ended {until}, at {part.end}: {part.reason}. Moments from {since} until "
-                f"its last commit can be recovered in the same way{programs}. Its last state:\n"
+                f"its last save can be recovered in the same way{programs}. Its last state:\n"
                 f"  {last_state_command(snapshots[-1], part.end)}"
             )
     return lines

@@ -26,15 +26,15 @@ class ProtectOptions(ResidentOptions, work="run:protect"):
         bool,
         typer.Option(
             "--take-over",
-            help="Take over immediately, even from a running DRaaS server or an unfinished catch-up. A primary that is "
-            "a copy or was replaced becomes production.",
+            help="Take over immediately, even from a running protection service or an unfinished catch-up. A primary "
+            "that is a copy or was replaced becomes production.",
         ),
     ] = False
     wait: Annotated[
         bool,
         typer.Option(
             "--wait",
-            help="Run as the second DRaaS server: take over when the leader is silent or cannot reach the primary, and "
-            "wait again when another one takes over.",
+            help="Run as the second protection service: take over when the leader is silent or cannot reach the "
+            "primary, and wait again when another one takes over.",
         ),
     ] = False

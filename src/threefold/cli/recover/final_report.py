@@ -34,7 +34,7 @@ from threefold.recover.server_settings.client_access import why_closed
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
 
 Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people
-_NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last commits.")
+_NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last saves.")
 _PHASES = {
     "plan": "find the recovery point",
     "compare": "compare the old files",
@@ -45,8 +45,8 @@ _PHASES = {
 }
 
 UNCONFIRMED_UPLOADS: Final = (
-    "an upload whose commit was still waiting at the end of the log can have a row without its file, or with an "
-    "incomplete one; that commit was never confirmed by the stores"
+    "an upload whose save was still waiting at the end of the log can have a row without its file, or with an "
+    "incomplete one; that save was never confirmed by the stores"
 )
 _NO_FILES: Final = "Files outside the database, such as attachments and keys, are not recovered."
 
@@ -111,7 +111,7 @@ def result_details(done: RecoveryResult) -> list[RenderableType]:
     if done.promoted:
         lines.append(f"The server is on timeline {done.promoted.timeline}.")
     if done.last_commit:
-        lines.append(f"Its last commit was at {done.last_commit}.")
+        lines.append(f"Its last save was at {done.last_commit}.")
     return [_table(done), *lines]
 
 

@@ -111,7 +111,7 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
         ),
     ] = False
     accept_loss: Annotated[
-        bool, typer.Option("--accept-loss", help="With --reuse: destroy commits in DIR that the stores lack.")
+        bool, typer.Option("--accept-loss", help="With --reuse: destroy saves in DIR that the stores lack.")
     ] = False
     only: Annotated[
         list[str] | None,

@@ -112,7 +112,7 @@ class PlanView:
         if plan.is_alive:
             yield (
                 "Production is alive: the old server still saves, so switch it off first. If this machine takes over "
-                "all the same, the old server stops confirming commits, and its newer changes are not brought here."
+                "all the same, the old server stops confirming saves, and its newer changes are not brought here."
             )
         else:
             yield "The old server has to stay off, or cut off from its users."

@@ -60,7 +60,7 @@ def protection_steps(settings: Settings, config: Path, files: FilesOutcome, supe
         return steps + (with_files or [up_step(settings, "the database", superuser)])
     steps += [f"Start the protection:  threefold protect {escape(option)}", *files_steps(files, settings)]
     if not settings.files_standbys and not has_source(settings, config):
-        steps.append(f"Let commits wait: set synchronous_standby_names = '{wanted_standby_names()}'.")
+        steps.append(f"Let saves wait: set synchronous_standby_names = '{wanted_standby_names()}'.")
     return [*steps, f"Take a snapshot:  threefold snapshot {escape(option)}"]
 
 
@@ -86,7 +86,7 @@ def managed_steps(done: RecoveryResult, settings: Settings, *, as_method: bool) 
     return [
         *steps,
         _PROTECT,
-        "Commits wait for the stores if Patroni's parameters say so:",
+        "Saves wait for the stores if Patroni's parameters say so:",
         f"  {escape(manager_advice.change(patroni, names))}",
         "Then `threefold check` shows what else the cluster needs.",
     ]

@@ -129,7 +129,7 @@ def files_steps(
     steps.append("Start `threefold files run` on the host that has the files.")
     if settings.files_standbys and not managed:
         names = wanted_standby_names(settings.files_standbys)
-        steps.append(f"When both run, let commits wait: set synchronous_standby_names = '{names}'.")
+        steps.append(f"When both run, let saves wait: set synchronous_standby_names = '{names}'.")
     return steps
 
 

@@ -111,7 +111,7 @@ def _next_command(home: Home, given: InstallOptions) -> str:
         if execute(configured_primary(home).waits_for_us(), given.output):
             return status
     command = f"threefold up {shlex.quote(str(home.folder))} {admin_option(home.folder)}"
-    return f"{command}    # commits do not wait for the stores yet"
+    return f"{command}    # saves do not wait for the stores yet"
 
 
 def install_services(

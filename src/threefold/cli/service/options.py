@@ -80,7 +80,9 @@ class InstallOptions(UnitOptions, work="run:install"):
             metavar="DIR|NAME",
         ),
     ] = None
-    every: Annotated[bool, typer.Option("--all", help="All systems, with one DRaaS server and one console.")] = False
+    every: Annotated[bool, typer.Option("--all", help="All systems, with one protection service and one console.")] = (
+        False
+    )
     role: Annotated[
         list[str] | None,
         typer.Option(

@@ -95,9 +95,9 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
         name = config
         hint = f"release them first, on the primary:\n  {_RELEASE_BY_SQL}"
     if answer == Answer.WAITS:
-        return Refused(f"the commits of {name} wait for Threefold", hint=hint)
+        return Refused(f"the saves of {name} wait for Threefold", hint=hint)
     reason = "\n  ".join(textwrap.wrap(answer, 78, break_long_words=False, break_on_hyphens=False))
-    return Refused(f"the commits of {name} may wait for Threefold:\n  {reason}", hint=hint)
+    return Refused(f"the saves of {name} may wait for Threefold:\n  {reason}", hint=hint)
 
 
 def _ask_as(user: str, config: Path) -> str:
@@ -122,7 +122,7 @@ def _unit_obstacles(home: Path, units: Sequence[InstalledUnit]) -> Iterator[Refu
     for unit in units:
         hint = f"if it is no longer needed:\n  sudo threefold service uninstall {unit.system}"
         if unit.role is ProcessRole.STORAGE:
-            yield Refused(f"{unit.name} is a store, for which commits may wait", hint=f"{hint} --role storage")
+            yield Refused(f"{unit.name} is a store, for which saves may wait", hint=f"{hint} --role storage")
         elif unit.role is ProcessRole.UP:
             yield Refused(f"{unit.name} runs a database", hint=hint)
     for name in other_units(home):

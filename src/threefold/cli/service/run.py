@@ -128,14 +128,14 @@ def uninstall(given: UninstallOptions) -> None:
         output.warn(f"this primary was replaced; to keep its application from saving: {retire}")
         removed_roles.clear()  # the other warnings say how to end the wait of commits
     if ProcessRole.PROTECT in removed_roles:
-        output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
+        output.warn("saves wait until a protection service runs, or synchronous_standby_names is reset on the primary")
         if (folder := units[0].folder) and name and (folder / local_files.SETTINGS).exists():
             output.warn(f"to reset it: threefold down {shlex.quote(str(folder))} --release")
         output.warn("if Patroni or CloudNativePG manages it, reset it there, and remove the catch-up hook")
     if ProcessRole.GUARD in removed_roles and ProcessRole.UP not in removed_roles:
-        output.warn("without the guard, max_wait does not limit the wait of commits")
+        output.warn("without the guard, max_wait does not limit the wait of saves")
     if ProcessRole.FILES in removed_roles:
-        output.warn("commits wait until the files agent runs, or its name is removed from synchronous_standby_names")
+        output.warn("saves wait until the files agent runs, or its name is removed from synchronous_standby_names")
     if ProcessRole.STANDBY in removed_roles:
         output.warn("a PostgreSQL that the services started keeps running, but does not start after a reboot")
     for unit in installed:

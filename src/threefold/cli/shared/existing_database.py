@@ -82,7 +82,7 @@ async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dic
     try:
         commits = await primary.commits()
     except ThreefoldError as error:
-        return {"commits_wait": None}, [f"Whether commits wait now is unknown: {escape(error.message)}", *commands]
+        return {"commits_wait": None}, [f"Whether saves wait now is unknown: {escape(error.message)}", *commands]
     absent = [name for name in commits.awaited if name not in commits.confirming]
     if commits.awaited and not absent:  # a DRaaS server that runs as a service still needs two stores
         stopped = [store.name for store in home.local_stores if not accepts_connections(home.address(store))()]
@@ -91,9 +91,9 @@ async def _commits_after_stop(home: Home, primary: ExistingPrimary) -> tuple[dic
         facts, lines = ({"commits_wait": True}, []) if replaced else _waiting(home, absent)
         return facts, [*lines, *commands]
     if commits.awaited:
-        return {"commits_wait": False}, ["Another Threefold process confirms the commits."]
+        return {"commits_wait": False}, ["Another Threefold process confirms the saves."]
     if replaced and primary.dsn == configured_primary(home).dsn:
-        return {"commits_wait": False}, ["Commits do not wait for Threefold.", *replaced]
+        return {"commits_wait": False}, ["Saves do not wait for Threefold.", *replaced]
     return {"commits_wait": False}, await _unprotected(home, primary)
 
 
@@ -103,9 +103,9 @@ def _waiting(home: Home, absent: list[str]) -> tuple[dict[str, Any], list[str]]:
     guard = guard_pid(home.settings)  # None also for one in another container
     if limit is None or not process_lock.is_running(guard_files(home.settings)):
         reason = [] if limit is None else ["Nothing runs here that would end that wait after max_wait."]
-        return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {names}.", *reason]
+        return {"commits_wait": True}, [f"[bold red]Saves now wait[/] for {names}.", *reason]
     return {"commits_wait": True, "max_wait_s": limit.total_seconds(), "guard": guard}, [
-        f"Commits wait for about {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
+        f"Saves wait for about {words.duration(limit.total_seconds())}, and then [bold red]go on unprotected[/].",
         f"One process{f' ({guard})' if guard else ''} keeps running for that.",
     ]
 
@@ -120,7 +120,7 @@ async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
     role = guard_files(home.settings).role() if primary.dsn == configured_primary(home).dsn else None
     again = f"To protect them again:  {escape(protect_again(home.folder, is_managed=manager is not None))}"
     return [
-        "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
+        "Saves do not wait for Threefold, and new changes are [bold]not protected[/].",
         _COPY if role is ProductionRole.COPY else again,
         *([REMOVE_HOOK] if manager and manager.tool is Tool.PATRONI else []),
         *(["The primary keeps its WAL, which can fill its disk. To stop that:"] if has_slot else []),

@@ -46,7 +46,7 @@ async def _naming_hidden_objects(
     hiding = await hiding_stores(configs) if has_locks else []
     if hiding:
         given.output.warn(
-            f"{hiding_sentence(hiding)}, so snapshots and the last commits can be missing here; "
+            f"{hiding_sentence(hiding)}, so snapshots and the last saves can be missing here; "
             f"restore them first with `{_command(given)}`"
         )
     try:

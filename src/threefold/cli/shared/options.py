@@ -56,7 +56,7 @@ Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="Also print the t
 Reason = Annotated[str, typer.Option(help="The reason, which is recorded in the journal.", metavar="TEXT")]
 AcceptLoss = Annotated[
     bool,
-    typer.Option("--accept-loss", help="Go on even if commits are lost that the guard confirmed without the stores."),
+    typer.Option("--accept-loss", help="Go on even if saves are lost that the guard confirmed without the stores."),
 ]
 MetricsListen = Annotated[
     str | None,

@@ -114,10 +114,10 @@ async def _leader(parts: Components) -> LeaderStatus:
             return leader
     if certain:
         raise Unavailable(
-            "no DRaaS server has reported to these stores",
+            "no protection service has reported to these stores",
             hint="start `threefold protect`; see also `threefold status`",
         )
-    raise Unavailable("cannot read the DRaaS server's beacon from the stores", hint="run `threefold check`")
+    raise Unavailable("cannot read the protection service's beacon from the stores", hint="run `threefold check`")
 
 
 async def _look_for_lost_data(parts: Components, warn: Callable[[str], None]) -> None:
@@ -271,7 +271,7 @@ def table(taken: SnapshotInfo) -> Table:
         "sent", f"{size(taken.sent)} to each store; {taken.chunks_reused} of {taken.chunks} chunks were already stored"
     )
     if taken.slowed_s >= 1:
-        rows.add_row("slowed", f"for {duration(taken.slowed_s)}, to leave room for commits on the uplink")
+        rows.add_row("slowed", f"for {duration(taken.slowed_s)}, to leave room for saves on the uplink")
     rows.add_row("recoverable from", f"{summary.stop} on timeline {summary.timeline}")
     for file in summary.damaged_pages:
         rows.add_row("[red]damaged pages[/]", escape(str(file)))

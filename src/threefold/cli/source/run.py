@@ -93,7 +93,7 @@ def _rpo(condition: CopyCondition) -> str:
     if condition.rpo_s is None:
         return "unknown: see above"
     if condition.facts.synchronous:
-        return "0: the source's commits wait for the copy"
+        return "0: the source's saves wait for the copy"
     return f"{duration(condition.rpo_s)}: the copy's lag behind the source"
 
 
@@ -118,7 +118,7 @@ def _promotion_lines(done: PromotionResult) -> list[str]:
     return [
         *(f"[yellow]warning:[/] {escape(each)}" for each in done.warnings),
         f"Database {escape(done.database)} accepts writes; {plural(done.sequences, 'sequence')} moved ahead.",
-        *([f"It has the source's commits at least up to {moment(at)}."] if at else []),
+        *([f"It has the source's saves at least up to {moment(at)}."] if at else []),
         f"Roles with a password from the settings: {escape(', '.join(done.roles)) or 'none'}.",
     ]
 

@@ -59,7 +59,7 @@ def _reasons(rows: list[ProtectionStatus], *, verbose: bool) -> list[str]:
         shown = [*serious, *(each for each in reasons if each in row.acceptable and each not in serious)]
         if row.assessment.way_out:
             way_out = row.assessment.way_out if verbose else plain_way_out(row.assessment)
-            shown.append(Finding("commit-wait", Severity.CRITICAL, "commits wait for Threefold", way_out))
+            shown.append(Finding("commit-wait", Severity.CRITICAL, "saves wait for Threefold", way_out))
         for reason in shown:
             text = reason.text if verbose else reason.plain.text
             systems.setdefault((text, reason.remedy), []).append(row.system)

@@ -233,7 +233,7 @@ def gap_lines(status: ProtectionStatus) -> list[str]:
 def files_lines(status: ProtectionStatus) -> list[RenderableType]:
     if not status.files:
         return [*gap_lines(status)]
-    rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
+    rows = table("files", "state", "RPO now", "saves wait", "number", "size", spare=("number", "size"))
     for each in status.files:
         known = each.status
         rows.add_row(

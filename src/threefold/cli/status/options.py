@@ -20,7 +20,7 @@ Check = Annotated[
 AcceptLoss = Annotated[
     int | None,
     typer.Option(
-        help="Go on without the commits that a new primary lacks. This ends the report and the alert about them, and "
+        help="Go on without the saves that a new primary lacks. This ends the report and the alert about them, and "
         "lets prune delete what recovers them. The report names the ID.",
         metavar="ID",
     ),

@@ -46,7 +46,7 @@ def of_all(systems: Sequence[ProtectionStatus]) -> tuple[str, int]:
     """The line and the exit code for many systems, which are given with the worst first."""
     states = [each.assessment.protection for each in systems]
     others = [f"{each.system} {state_text(each.assessment)}" for each in systems if each.assessment.reasons]
-    with_loss = [f"{each.system} has lost commits" for each in systems if each.has_open_loss]
+    with_loss = [f"{each.system} has lost saves" for each in systems if each.has_open_loss]
     others = with_loss + others
     code, word = _CODES[Protection.UNPROTECTED if with_loss else states[0]]
     named = others[:_NAMED_SYSTEMS] + ([f"{len(others) - _NAMED_SYSTEMS} more"] if others[_NAMED_SYSTEMS:] else [])

@@ -26,7 +26,7 @@ def with_release_as_cause(status: ProtectionStatus, settings: Settings, *, store
     cause = Finding(
         "released",
         Severity.CRITICAL,
-        "Threefold is stopped, and commits do not wait for the stores",
+        "Threefold is stopped, and saves do not wait for the stores",
         protect_again(settings.folder, is_managed=status.manager is not None),
         since_s=stop.since_s if stop else None,
     )

@@ -175,7 +175,7 @@ def plain_way_out(assessment: Assessment) -> str:
     """Return the way out in a newcomer's words."""
     if assessment.goes_on_after_s is None:
         return assessment.way_out
-    by_itself = f"work goes on unprotected when a commit has waited for {exact_duration(assessment.goes_on_after_s)}"
+    by_itself = f"work goes on unprotected when a save has waited for {exact_duration(assessment.goes_on_after_s)}"
     return Remedy.of_steps(by_itself, *steps_of(assessment.way_out)[1:])
 
 

@@ -179,7 +179,7 @@ class _ReplacementMonitor:
                 self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name}: {line.reason}")
             elif leader is not None and pulse.silent_s > 1 and polls > _POLLS_PER_COUNT:
                 self._note_once(
-                    f"the DRaaS server runs with older settings: {deployment_of(parts.settings).restart_advice()}"
+                    f"the protection service runs with older settings: {deployment_of(parts.settings).restart_advice()}"
                 )
             if polls % _POLLS_PER_COUNT == 0:
                 await self._update_progress()

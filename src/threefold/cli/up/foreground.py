@@ -73,7 +73,7 @@ def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> ServiceOffer:
     if hand_over.is_complete(home.folder):
         report_hand_over(output)
     elif existing is None:
-        assurance = "" if stores_may_lack_commits(home.settings) else "; no confirmed change is lost"
+        assurance = "" if stores_may_lack_commits(home.settings) else "; no confirmed save is lost"
         output.result({"stopped": True}, f"everything is stopped{assurance}")
     else:
         facts, lines = stop_report(home, existing.primary if existing.began else None, output)

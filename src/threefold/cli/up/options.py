@@ -70,7 +70,7 @@ class UpOptions(Options, work="run:up"):
         typer.Option(
             "--take-over",
             help="Make this database production, although it is a copy or was replaced, or production is alive. The "
-            "other server then stops confirming commits.",
+            "other server then stops confirming saves.",
         ),
     ] = False
     agent: Annotated[
@@ -89,15 +89,15 @@ class UpOptions(Options, work="run:up"):
         bool,
         typer.Option(
             "--recover",
-            help="If DIR/primary is missing, first recover it from the stores, up to the last confirmed change.",
+            help="If DIR/primary is missing, first recover it from the stores, up to their last save.",
         ),
     ] = False
     stop_on_failure: Annotated[
         bool,
         typer.Option(
             "--stop-on-failure",
-            help="For a trial: stop everything if PostgreSQL, the DRaaS server or the CRM ends. This is the default "
-            "without a terminal, if the settings have no section for the console.",
+            help="For a trial: stop everything if PostgreSQL, the protection service or the CRM ends. This is the "
+            "default without a terminal, if the settings have no section for the console.",
         ),
     ] = False
     new_store: Annotated[

@@ -131,7 +131,7 @@ def _report_end(state: UpState) -> None:
     facts = {"stopped": True, "commits_wait": None}
     folder = escape(shlex.quote(str(state.home.folder)))
     lines = [  # for settings that cannot be read, with which `status` would not help either
-        "Threefold is stopped. Whether commits wait now is unknown. Only if this machine is still production:",
+        "Threefold is stopped. Whether saves wait now is unknown. Only if this machine is still production:",
         f"  to protect again:       threefold up {folder}",
         f"  to take the wait back:  threefold down {folder} --release",
     ]

@@ -139,7 +139,7 @@ def _check_options(given: UpOptions, home: Home) -> None:
     if given.stop_on_failure and not home.owns_primary:
         raise BadInput(
             "--stop-on-failure is for a database in DIR/primary, but these settings name an existing one",
-            hint="omit it: commits wait for these servers, so `threefold up` restarts them",
+            hint="omit it: saves wait for these servers, so `threefold up` restarts them",
         )
     if given.recover and not home.owns_primary:
         raise BadInput(

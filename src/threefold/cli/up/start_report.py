@@ -182,17 +182,17 @@ def _running(home: Home, last: LastStep, *, waits: bool, as_services: bool) -> I
         yield f"To limit that, run as a superuser{size}:"
         yield from (*(f"  {escape(statement)}" for statement in last.slot_statements), "")
     if last.manager and last.steps:
-        yield f"[bold yellow]One step is left.[/] To make commits wait for Threefold, tell {last.manager.tool}:"
+        yield f"[bold yellow]One step is left.[/] To make saves wait for Threefold, tell {last.manager.tool}:"
         yield from (f"  {escape(step)}" for step in last.steps)
         yield from [escape(last.note)] if last.note else []
     elif last.statements:
-        yield "[bold yellow]One step is left.[/] To make commits wait for Threefold, run as a superuser:"
+        yield "[bold yellow]One step is left.[/] To make saves wait for Threefold, run as a superuser:"
         yield from (f"  {escape(statement)}" for statement in last.statements)
         yield f"Or stop this command, then:  threefold up {quoted(home.folder)} {escape(admin_option(home.folder))}"
     limit = home.settings.system.max_wait
     how_long = "" if limit is None else f" for about {words.duration(limit.total_seconds())}"
     state = "[bold]Threefold is running as services.[/]" if as_services else "[bold]Threefold is running.[/]"
-    yield state + (f" Commits wait{how_long} while it is stopped." if waits and not as_services else "")
+    yield state + (f" Saves wait{how_long} while it is stopped." if waits and not as_services else "")
     yield "  the state: threefold status"
     if waits or last.is_open:
         purpose = "to leave Threefold" if as_services else "to take the wait back"

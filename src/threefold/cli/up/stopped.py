@@ -24,7 +24,7 @@ from threefold.settings.home import Home
 def stop_report(home: Home, primary: ExistingPrimary | None, output: Output) -> tuple[dict[str, Any], list[str]]:
     """Return the JSON fields and the text. ``primary`` is None if its protection had not begun."""
     facts, lines = execute(after_stop(home, primary), output) if primary else ({}, [])
-    assurance = "" if stores_may_lack_commits(home.settings) else "; no confirmed change is lost"
+    assurance = "" if stores_may_lack_commits(home.settings) else "; no confirmed save is lost"
     return {"stopped": True, **facts}, [f"Threefold is stopped{assurance}.", *lines]
 
 

@@ -166,7 +166,9 @@ async def begin(given: BeginOptions) -> None:
         await _require_known_build(parts, to_major)
         await _write(given, parts, notice)
     if seen.primary is not None and not seen.primary.streams:
-        given.output.warn("no DRaaS server streams from the primary: start `threefold protect` before you stop it")
+        given.output.warn(
+            "no protection service streams from the primary: start `threefold protect` before you stop it"
+        )
     if seen.has_source and notice.to_major:
         given.output.warn(RELEASE_SOURCE.text)
     how = " by hand" if seen.has_hook else ", also by pg_upgradecluster,"
@@ -273,7 +275,7 @@ async def _write(given: KeyOptions, parts: Components, notice: UpgradeNotice) ->
     _, missed = await write_notice(parts.stores, parts.keyring, parts.clock, notice)
     for store in missed:
         given.output.warn(
-            f"{store} did not record this step; when it answers again, the DRaaS server or "
+            f"{store} did not record this step; when it answers again, the protection service or "
             f"`threefold store repair {store}` copies it"
         )
 

@@ -101,7 +101,7 @@ def objectives_of(result: DrillResult) -> tuple[Objective, Objective]:
         return time, Objective(RPO, target, found, False if point and point.lost and not rpo else None)
     if not point.lost_count:
         return time, Objective(RPO, target, "none", met=True)
-    lost = f"{exact_duration(point.lost_seconds)} (commits: {point.lost_count})"
+    lost = f"{exact_duration(point.lost_seconds)} (saves: {point.lost_count})"
     return time, Objective(RPO, target, lost, bool(rpo) and point.lost_seconds <= rpo)
 
 

@@ -122,10 +122,10 @@ class DisasterWatch:
         now, changed = self._clock.monotonic(), self._beacons.get("leader") != leader.at
         if self._is_current("leader", leader.at):
             if leader.state == "waiting-for-primary":
-                return "the DRaaS server has lost the primary"
+                return "the protection service has lost the primary"
             self._leader_alive_at = now if changed else self._leader_alive_at
         silent = self._leader_alive_at is not None and now - self._leader_alive_at > SILENCE_S
-        return "the DRaaS server has stopped reporting" if silent else ""
+        return "the protection service has stopped reporting" if silent else ""
 
     def _is_current(self, name: str, at: str) -> bool:
         before, self._beacons[name] = self._beacons.get(name, at), at

@@ -71,20 +71,20 @@ class LogAtStart:
 
 def doubt_about(leader: LeaderStatus | None, now: datetime) -> str:
     if leader is None:
-        return "no DRaaS server has reported to the stores"
+        return "no protection service has reported to the stores"
     if leader.state == "stopped" or abs(now - datetime.fromisoformat(leader.at)) > FRESH:
-        return f"the DRaaS server was not running; its last report is from {leader.at}"
+        return f"the protection service was not running; its last report is from {leader.at}"
     if leader.state != "streaming" or leader.spool_bytes:
-        return f"the DRaaS server was not streaming to the stores ({leader.state})"
+        return f"the protection service was not streaming to the stores ({leader.state})"
     if leader.durability != "sync":
         return (
-            "commits do not wait for the stores (durability is async); the oldest change that was not on two stores "
+            "saves do not wait for the stores (durability is async); the oldest change that was not on two stores "
             f"was {leader.rpo_seconds:.1f} s old"
         )
     if leader.snapshot_pending:
         return "the newest part of the log has no snapshot yet"
     if leader.commits is None or leader.commits.answered_s is None:
-        return "the DRaaS server has not found out whether commits wait for the stores"
+        return "the protection service has not found out whether saves wait for the stores"
     return "; ".join(each.text for each in leader.commits.problems if effect_of(each) is not Effect.BLOCKED)
 
 
@@ -96,11 +96,11 @@ async def recovery_point(
     lost = await _lost(start.log, plan, replayed_to)
     notes = list(start.log.extent.notes)
     if count is None:
-        notes.append("The replayed log is too long to count its commits; the newest ones are listed.")
+        notes.append("The replayed log is too long to count its saves; the newest ones are listed.")
     if lost is None:
-        notes.append("The lost commits are unknown: the copy ends far from the log's end, or in another part of it.")
+        notes.append("The lost saves are unknown: the copy ends far from the log's end, or in another part of it.")
     if start.doubt:
-        notes.append(f"It is unknown whether the primary confirmed commits after the log's end: {start.doubt}.")
+        notes.append(f"It is unknown whether the primary confirmed saves after the log's end: {start.doubt}.")
     known = lost is not None and not start.doubt
     newest_kept = replayed[-1].at if replayed else plan.snapshot.stopped
     return ReachedPoint(

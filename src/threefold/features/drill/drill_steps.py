@@ -159,7 +159,7 @@ class Steps:
             for each in objectives_of(self.result):
                 self._log.checked(DrillCheck(each.name, each.met, f"{each.result}; objective: {each.target}"))
             if reasons := missed(self.result):
-                raise ThreefoldError(reasons[0], hint="see the phases and the lost commits in part 5 of the report")
+                raise ThreefoldError(reasons[0], hint="see the phases and the lost saves in part 5 of the report")
 
     async def estimate(self) -> DrillPreparation:
         """The first step. Raises NoRoom."""

@@ -38,7 +38,7 @@ def overdue_of(parts: Components, report: Report) -> StaleSwitchMonitor:
         return bool(row["production"])
 
     return StaleSwitchMonitor(
-        journal_of(parts, by=f"DRaaS server at {socket.gethostname()}"),
+        journal_of(parts, by=f"protection service at {socket.gethostname()}"),
         parts.stores,
         parts.keyring,
         parts.clock,

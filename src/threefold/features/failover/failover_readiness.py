@@ -157,11 +157,11 @@ def _check_timeouts(facts: FailoverReadiness) -> Iterator[Finding]:
 def _check_durability(facts: FailoverReadiness) -> Iterator[Finding]:
     """Warn of [failover] settings that confirm commits which a disaster could lose."""
     if not facts.strict:
-        cause = "after a switch commits are confirmed before they are protected"
+        cause = "after a switch saves are confirmed before they are protected"
         effect = "a second disaster would lose them"
         yield Finding("strict", Severity.WARNING, cause, "strict = true in [failover]", effect, subject="strict")
     if facts.without_quorum == "spool":
-        cause = "while two stores are unavailable, commits are confirmed on one disk"
+        cause = "while two stores are unavailable, saves are confirmed on one disk"
         effect = "a disaster would lose them"
         yield Finding(
             "without-quorum",

@@ -172,7 +172,7 @@ async def _with_proof_of_health(parts: Components, request: SwitchRequest) -> Sw
 
 async def _with_guard(request: SwitchRequest, declared: Declared) -> SwitchRequest:
     if not declared.complete:
-        raise TooFewStores("too few stores answer to know whether commits would be lost")
+        raise TooFewStores("too few stores answer to know whether saves would be lost")
     leader = request.leader
     found = await declared.sentences(leader.system_identifier, leader.timeline) if leader else {}
     periods = tuple(text for key, text in found.items() if key.startswith(PERIODS))
@@ -199,7 +199,7 @@ async def cluster_warning(settings: Settings, request: SwitchRequest) -> str:
     manager = next(iter(alive.values()))
     return (
         f"the {manager} still answers at {', '.join(alive)}, and has its own fail-over. "
-        f"After a switch it cannot confirm commits: stop {manager.tool} on every node"
+        f"After a switch it cannot confirm saves: stop {manager.tool} on every node"
     )
 
 

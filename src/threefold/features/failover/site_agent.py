@@ -80,14 +80,16 @@ class RedundancyWatch:
         now = self._deps.clock.monotonic()
         watch = self._deps.watch
         leader = watch.leader if watch.is_calm else await read_leader(self._deps.stores, self._deps.keyring)
-        protected_why = "no DRaaS server protects the active site"
+        protected_why = "no protection service protects the active site"
         voting = None
         if leader is not None:
             self._leader.observe(leader.epoch, leader.beat)
             voting = sum(line.state in _VOTING for line in leader.stores)
-            protected_why = "" if self._leader.alive and leader.state != "stopped" else "the DRaaS server is silent"
+            protected_why = (
+                "" if self._leader.alive and leader.state != "stopped" else "the protection service is silent"
+            )
             if protected_why and leader.spared and leader.idle_s:
-                protected_why = "too few stores answer to show whether the DRaaS server runs"
+                protected_why = "too few stores answer to show whether the protection service runs"
         if self._evaluator.state is SystemState.SERVING_UNPROTECTED:
             protected_why = protected_why or "the new timeline has no snapshot yet"
         standby_ready, standby_why = await self._standby_ready()

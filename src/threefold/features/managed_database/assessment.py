@@ -29,7 +29,7 @@ RECOVERED_HINT: Final = Remedy(
     "; to follow again: ",
     Command("source init", "--again").quoted,
 )
-RESTARTED: Final = "the copy's server has restarted, and lacks confirmed changes if its disk went back in time"
+RESTARTED: Final = "the copy's server has restarted, and lacks saves if its disk went back in time"
 INTERRUPTED: Final = "the stream of changes was interrupted, and the slot may have skipped some"
 _RUN: Final = Command("source run")
 _SEE_LOG: Final = "if this lasts, see the log of `threefold source run`"
@@ -177,7 +177,7 @@ def _delays(facts: CopyFacts, problem: str, config: SourceConfig) -> Iterator[tu
     if not facts.error and facts.slot is None:
         yield "the source has lost the copy's replication slot", Remedy(_RUN.quoted, " makes a new copy; see its log")
     elif not facts.streaming:
-        start = Remedy("with zero loss, the source's commits wait until ", _RUN.quoted, " starts")
+        start = Remedy("with zero loss, the source's saves wait until ", _RUN.quoted, " starts")
         yield "the copy receives no changes", _SEE_LOG if facts.maintained else start
     if (facts.lag_s or 0.0) > config.max_lag_s:
         yield f"the copy is {facts.lag_s:.0f} s behind the source", "it also waits while `threefold protect` is down"

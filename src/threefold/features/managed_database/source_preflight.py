@@ -125,7 +125,7 @@ def _of_servers(source: SourceSession, theirs: Any, ours: Any) -> Iterator[Findi
         hint = "it must be a primary with max_logical_replication_workers of 1 or more"
         yield Finding("source-subscription", Severity.CRITICAL, "the copy's server cannot run a subscription", hint)
     if not theirs.reads_statistics:
-        text = f"{role} cannot see whether the source's commits wait for the copy"
+        text = f"{role} cannot see whether the source's saves wait for the copy"
         yield Finding("source-monitoring", Severity.NOTE, text, f"GRANT pg_monitor TO {role}")
     if theirs.keeps_all_wal:
         text = "while the copy is away, its slot can fill the source's disk"

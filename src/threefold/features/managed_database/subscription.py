@@ -251,7 +251,7 @@ async def refuse_if_synchronous(source: SourceSession, config: SourceConfig) -> 
     """
     if await is_listed_standby(source, config.standby_name):
         raise Refused(
-            "the source's commits wait for the copy, so its slot cannot be replaced or removed",
+            "the source's saves wait for the copy, so its slot cannot be replaced or removed",
             hint=f"first remove {config.standby_name} from synchronous_standby_names of the source",
         )
 

@@ -111,7 +111,7 @@ async def _while_connected(request: Request, work: Coroutine[Any, Any, T]) -> T:
 
 def _invalid() -> BadInput:
     """Return the error for a request whose parameters or body cannot be understood."""
-    return BadInput("invalid request", hint="use `threefold catch-up`, in the version of the DRaaS server")
+    return BadInput("invalid request", hint="use `threefold catch-up`, in the version of the protection service")
 
 
 def _error(error: ThreefoldError, status: int = 0) -> Response:

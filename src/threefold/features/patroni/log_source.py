@@ -177,8 +177,8 @@ def check_system(replica: ReplicaState, log: LogView) -> None:
         raise Refused(
             f"the replica belongs to another cluster: its system identifier is {replica.system_identifier}, that of "
             f"the log is {log.system_identifier}",
-            hint="name the settings or the DRaaS servers of this cluster; after pg_upgrade, remove pre_promote until "
-            "the new cluster is protected",
+            hint="name the settings or the protection services of this cluster; after pg_upgrade, remove "
+            "pre_promote until the new cluster is protected",
         )
 
 

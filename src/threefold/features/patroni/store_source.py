@@ -97,7 +97,9 @@ def _source(parts: Components, cache: EntryCache) -> StoreSource:
     if settings.system.durability == "async":
         warnings.append('with durability = "async", the commits of the last max_lag may be missing')
     if settings.failover.without_quorum == "spool":
-        warnings.append('with without_quorum = "spool", a DRaaS server that reaches no store may have more commits')
+        warnings.append(
+            'with without_quorum = "spool", a protection service that reaches no store may have more commits'
+        )
     site, gate = settings.sites()[0].name, parts.registry.gate
     deps = FenceDeps(parts.stores, parts.keyring, parts.clock, gate, active_site_reader(parts), site, cache)
     return StoreSource(deps, warnings)

@@ -36,8 +36,8 @@ _FALLBACKS: Final = {
     "log_directory": "log",
 }
 _OVERRIDDEN: Final = (
-    ("wal_keep_size", "0", "so that no WAL is lost before the DRaaS server has its slot"),
-    ("synchronous_standby_names", "", "so that commits wait for the stores"),
+    ("wal_keep_size", "0", "so that no WAL is lost before the protection service has its slot"),
+    ("synchronous_standby_names", "", "so that saves wait for the stores"),
 )
 _ARCHIVE_FOLDER: Final = re.compile(r"""(?:^|[\s'">=])(/[^\s'"%$]*)/%f""")
 _MAX_NOTES: Final = 30  # limited, because the agent's beacon carries the notes

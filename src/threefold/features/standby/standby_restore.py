@@ -180,14 +180,14 @@ async def _check_guarded_commits(deps: CopyDeps, into: Path, search: PointSearch
     """
     declared = await (await list_declarations(deps.stores, deps.keyring)).completed()
     if not declared.complete:
-        raise TooFewStores("too few stores answer to know whether a guard has confirmed commits")
+        raise TooFewStores("too few stores answer to know whether a guard has confirmed saves")
     if declared.had_guard or deps.had_period:
         try:
             await check_last_commit(into, search, log, accept_loss=deps.accepts_loss)
         except Refused as error:
             raise Refused(
                 f"{error.message}, and the guard may have confirmed it",
-                hint=f"copy {into} if you need its last commits, then run `threefold standby` with --rebuild "
+                hint=f"copy {into} if you need its last saves, then run `threefold standby` with --rebuild "
                 "--accept-loss; nothing was changed",
             ) from None
 

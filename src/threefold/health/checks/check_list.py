@@ -277,9 +277,9 @@ def _of_jobs(context: Context) -> list[Check]:
             run=partial(job_checks.check_integrity, context),
             kinds={
                 "data-lost": FindingKind(
-                    "[All stores have lost](scrub.md#objects-that-all-stores-have-lost) a part of the newest state. It "
-                    "ends when that state is stored again. It is only a warning if a recovery can use an earlier "
-                    "snapshot instead.",
+                    "[All stores have lost](../howto/scrub-and-repair.md#objects-that-all-stores-have-lost) a part of "
+                    "the newest state. It ends when that state is stored again. It is only a warning if a recovery "
+                    "can use an earlier snapshot instead.",
                     "WHAT",
                     (Severity.CRITICAL, Severity.WARNING),
                 ),

@@ -51,6 +51,6 @@ def _finding(store: str, answer: CreateResult | Unknown) -> Finding:
         Severity.CRITICAL,
         cause,
         remedy_for(store),
-        consequence="an old DRaaS server cannot be fenced, so a take-over can lose confirmed commits",
-        plain_consequence="an old Threefold service cannot be locked out, so a take-over can lose confirmed commits",
+        consequence="an old protection service cannot be fenced, so a take-over can lose saves",
+        plain_consequence="an old protection service cannot be locked out, so a take-over can lose saves",
     )

@@ -15,7 +15,7 @@ NOTICE: Final = timedelta(days=14)
 ROLE: Final = "role"
 SLOTS: Final = "slots"
 CERTIFICATE: Final = "certificate/"
-_STOPS: Final = "commits that wait for Threefold stop with the next new connection, for example after a restart"
+_STOPS: Final = "saves that wait for Threefold stop with the next new connection, for example after a restart"
 _MANY_CHECKPOINTS: Final = 4  # times max_wal_size
 
 # By subject: its warning, or None if it was examined and is in order. An absent subject is unknown.

@@ -25,7 +25,7 @@ from threefold.storage.stores.store import ObjectStore, reported_room
 
 KIND: Final = "store-room"
 _KEPT_VALID_S: Final = 600.0  # a server reads all its kept folders for the answer
-_CONSEQUENCE: Final = "while two stores are full, no commit can be protected"
+_CONSEQUENCE: Final = "while two stores are full, no save can be protected"
 REMEDY: Final = Remedy("free room on its disk or enlarge it, or shorten [retention] and run ", Command("prune").quoted)
 
 
@@ -97,8 +97,8 @@ def _full(store: str, cause: str, remedy: str) -> Finding:
         Severity.WARNING,
         cause,
         remedy,
-        consequence="it takes no commits, and no reports of the DRaaS server",
+        consequence="it takes no saves, and no reports of the protection service",
         explained_by=(Origin.STORES,),
         failed_stores=(store,),
-        plain_consequence="it takes no commits, and no reports of Threefold",
+        plain_consequence="it takes no saves, and no reports of Threefold",
     )

@@ -69,7 +69,7 @@ def _protection() -> list[Panel]:
         _stat("Time unprotected or unknown", unprotected, "s") | {"maxDataPoints": _RANGE_STEPS},
         _yes_no("Standby ready", "standby_ready", "system, site"),  # the active site's agent is always ready
         _yes_no("Mass changes watched", "watcher_up"),
-        _graph("Commit wait, 99th percentile", _quantile("commit_wait"), "s"),
+        _graph("Wait of a save, 99th percentile", _quantile("commit_wait"), "s"),
         _graph("Oldest change not on two stores", _max("unsettled_age_seconds"), "s"),
         _graph("WAL kept by the slot", _max("slot_retained_bytes"), "bytes"),
     ]
@@ -78,7 +78,7 @@ def _protection() -> list[Panel]:
 def _stores() -> list[Panel]:
     by = "system, store"
     return [
-        _yes_no("Store counts for commits", "store_up", by) | {"gridPos": {"w": 8, "h": 7}},
+        _yes_no("Store counts for saves", "store_up", by) | {"gridPos": {"w": 8, "h": 7}},
         _graph("Store behind", _max("store_behind_bytes", by), "bytes", by),
         _graph("Write latency, 99th percentile", _quantile("store_write", by), "s", by),
         _graph("Failed requests", _rate("store_errors_total", by), "reqps", by),

@@ -87,7 +87,7 @@ def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Findi
         ended = Finding(
             "protection",
             Severity.CRITICAL,
-            "the DRaaS server has ended",
+            "the protection service has ended",
             origin=Origin.SERVICE,
             plain_cause="Threefold has ended",
         )
@@ -105,9 +105,9 @@ def of_ended_standby(standby: str, primary: PrimaryState, setup: Setup) -> Findi
     ended = replace(ended, remedy=Remedy.of_steps(Remedy("start it again: ", start), way_out), blocks_commits=True)
 
     if setup.limit_s is not None and primary.guard == GUARD_SESSION:
-        effect = f": commits wait for {exact_duration(setup.limit_s)}, then work goes on unprotected"
+        effect = f": saves wait for {exact_duration(setup.limit_s)}, then work goes on unprotected"
         return replace(ended.within(after=effect), traits=(Trait.ENDED,))
-    ended = ended.within("nobody can save: ", ", and commits wait until it runs again")
+    ended = ended.within("nobody can save: ", ", and saves wait until it runs again")
     return replace(ended, traits=(Trait.ENDED, Trait.UNGUARDED))
 
 
@@ -116,7 +116,7 @@ def of_guard(commits: Commits, setup: Setup) -> Iterator[Finding]:
     if (reason := missing_guard(commits, setup)) is not None:
         yield replace(reason, min_delay_s=_GUARD_GRACE_S)
     elif commits.guard is not None:
-        yield Finding("guard-absent", Severity.OK, "the wait of commits is as the settings say")
+        yield Finding("guard-absent", Severity.OK, "the wait of saves is as the settings say")
 
 
 def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterator[Finding]:

@@ -24,7 +24,7 @@ _OPEN_S: Final = 60.0  # a slow upload also stays open for a while
 _LAG: Final = "lag"
 _ENDED: Final[dict[str, str]] = {
     _LAG: "their lag is within max_files_lag again",
-    Cause.NOT_AWAITED: "commits wait for their agent again",
+    Cause.NOT_AWAITED: "saves wait for their agent again",
     FilesProblemKind.ROOT_MISSING: "stored files are no longer missing",
     FilesProblemKind.UNREADABLE: "the agent can read all of them again",
     FilesProblemKind.TOO_FEW_WATCHES: "all folders are watched again",

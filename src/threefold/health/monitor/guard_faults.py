@@ -13,7 +13,7 @@ from threefold.protect.reports.stored_findings import with_facts_of_text
 
 GOES_ON: Final = "guard"
 UNLIMITED: Final = "guard-not-acting"
-LIMITED_AGAIN: Final = Finding(UNLIMITED, Severity.OK, "commits no longer wait without a limit")
+LIMITED_AGAIN: Final = Finding(UNLIMITED, Severity.OK, "saves no longer wait without a limit")
 _GRACE_S: Final = 60.0  # the guard's recorder reports the end itself, unless it has died
 
 
@@ -48,9 +48,9 @@ def period_ended(*, caught_up: bool) -> Finding:
         return Finding(
             GOES_ON,
             Severity.OK,
-            "the stores have caught up: they have all that the primary has, and commits wait for them again",
+            "the stores have caught up: they have all that the primary has, and saves wait for them again",
         )
-    text = "another primary has taken over: it may lack the commits of the unprotected period"
+    text = "another primary has taken over: it may lack the saves of the unprotected period"
     return Finding(GOES_ON, Severity.OK, text, "keep the former primary's data folder: it has them")
 
 
@@ -64,7 +64,7 @@ def unlimited(reason: str, way_out: str) -> Finding:
         explained_by=ANY_ORIGIN,
         blocks_commits=True,
     )
-    return refusal.extended("commits wait without a limit: ")
+    return refusal.extended("saves wait without a limit: ")
 
 
 def guard_ended(way_out: str) -> Finding:
@@ -83,11 +83,11 @@ def locked_out(refusal: str, remedy: str) -> Finding:
         origin=Origin.SERVICE,
         blocks_commits=True,
     )
-    return cause.within(after="; so commits wait without a limit, unless another machine protects them")
+    return cause.within(after="; so saves wait without a limit, unless another machine protects them")
 
 
 def left_open(open_faults: Collection[str], *, protected: bool) -> Iterator[Finding]:
     """End the faults that a guard has begun and not ended."""
     for fault in (GOES_ON, UNLIMITED):
         if protected and fault in open_faults:
-            yield Finding(fault, Severity.OK, "commits are confirmed by the stores again", min_delay_s=_GRACE_S)
+            yield Finding(fault, Severity.OK, "saves are confirmed by the stores again", min_delay_s=_GRACE_S)

@@ -55,7 +55,7 @@ class LossWatch:
                 try:
                     await self._refresh(stored, status)
                 except ThreefoldError as error:
-                    self._failed("cannot read whether the primary lacks commits", error)
+                    self._failed("cannot read whether the primary lacks saves", error)
             await clock.sleep(_POLL_S)
 
     async def count(self, leads: Callable[[], bool], access: StoreAccess, conninfo: Callable[[], str]) -> None:
@@ -69,7 +69,7 @@ class LossWatch:
                     await self._count(loss, access, conninfo)
                 except ThreefoldError as error:
                     failed = True
-                    self._failed("cannot count yet which commits the primary lacks", error)
+                    self._failed("cannot count yet which saves the primary lacks", error)
             pause_s = min(2 * pause_s, _MAX_RETRY_PAUSE_S) if failed else _POLL_S
 
     @property
@@ -122,7 +122,7 @@ class LossWatch:
         self._keep(counted := Loss(loss.part, await stored.put_count(loss, count)))
         if counted.undecided:
             self._report(
-                "commits are only in the stores", level="error", what=describe(counted), hint=remedy(counted, " ; ")
+                "saves are only in the stores", level="error", what=describe(counted), hint=remedy(counted, " ; ")
             )
         else:
             self._report(_outcome(counted))
@@ -138,4 +138,4 @@ def _outcome(loss: Loss) -> str:
         return f"loss {loss.id} was accepted by {loss.accepted.by}"
     if loss.state is LossState.DELIBERATE:
         return "the primary was recovered to an earlier moment on purpose"
-    return f"loss {loss.id} is counted" if loss.undecided else "the new primary lacks no commit"
+    return f"loss {loss.id} is counted" if loss.undecided else "the new primary lacks no save"

@@ -41,7 +41,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.system }}: commits wait, or are confirmed without the stores, or a check has a critical finding'
+          summary: '{{ $labels.system }}: saves wait, or are confirmed without the stores, or a check has a critical finding'
           description: 'For the reason and the remedy, run: threefold status'
 
       # The second part keeps it pending while the state alternates with "unprotected" and neither state lasts.
@@ -96,8 +96,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.system }}: store {{ $labels.store }} does not count for commits'
-          description: 'One more failure stops commits. Run: threefold store status'
+          summary: '{{ $labels.system }}: store {{ $labels.store }} does not count for saves'
+          description: 'One more failure stops saves. Run: threefold store status'
 
       - alert: ThreefoldStoreBehind
         expr: |
@@ -240,7 +240,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $labels.system }}: the files agent {{ $labels.standby }} is not connected'
-          description: 'Commits wait, or new files are not protected. On the host with the files, run: threefold files run'
+          description: 'Saves wait, or new files are not protected. On the host with the files, run: threefold files run'
 
       # It is held while no process leads, and while the leader has the set without its faults.
       - alert: ThreefoldFilesFault

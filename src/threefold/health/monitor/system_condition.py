@@ -27,7 +27,7 @@ _NOT_MEMBERS: Final = frozenset({"learner", "joining"})
 _NO_STATUS: Final = Finding(
     "leader",
     Severity.UNKNOWN,
-    "cannot read the DRaaS server's status from the stores",
+    "cannot read the protection service's status from the stores",
     Command("status"),
     origin=Origin.STORES,
     plain_cause="cannot read Threefold's status from the stores",
@@ -72,7 +72,7 @@ class WorkFailure:
 
     @property
     def text(self) -> str:
-        return f"the {'DRaaS server' if self.protects else self.process} failed: {self.error}"
+        return f"the {'protection service' if self.protects else self.process} failed: {self.error}"
 
 
 def condition_of(

@@ -34,7 +34,7 @@ NOBODY_CAN_SAVE = Metric("threefold_nobody_can_save", "1 if it was measured that
 GOES_ON = Metric("threefold_guard_standing_in", "1 while the guard confirms commits without the stores.")
 UNPROTECTED = Metric("threefold_unprotected_seconds_total", "Time in the states unprotected and unknown.", "counter")
 UNPROTECTED_FOR = Metric("threefold_unprotected_for_seconds", "How long the state has been unprotected or unknown.")
-LEADER = Metric("threefold_leader", "1 if this process is the leading DRaaS server.")
+LEADER = Metric("threefold_leader", "1 if this process is the leading protection service.")
 COMMIT_WAIT = Metric(
     "threefold_commit_wait_seconds",
     "Leader only: time from receiving WAL until two stores have it. Commits that arrive together count once.",

@@ -246,7 +246,7 @@ class SystemMonitor:
             return problem.text
         if self._failure is not None:
             return self._failure.text
-        return "" if self.feed.leads(self._clock.monotonic()) else "waiting: another Threefold service leads"
+        return "" if self.feed.leads(self._clock.monotonic()) else "waiting: another protection service leads"
 
     def not_observing(self) -> str:
         if self._failure is not None and self._retried_at == inf:

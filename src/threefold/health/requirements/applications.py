@@ -63,6 +63,6 @@ def written_after_row(found: Iterable[Application]) -> list[Finding]:
 def after_row_text(application: Application, files: PresetFiles) -> str:
     """Explain that a disaster can leave an application's newest rows without the files that it writes later."""
     return (
-        f"{application.preset.name} writes {files.holds} after their rows. The row's commit does not wait for such a "
+        f"{application.preset.name} writes {files.holds} after their rows. The row's save does not wait for such a "
         "file, which is stored when it is closed, so a disaster can leave the newest rows without their files"
     )

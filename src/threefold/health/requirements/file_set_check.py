@@ -228,7 +228,7 @@ def _owners(files: LocalSet) -> Iterator[Finding]:
 def _file_system(files: LocalSet) -> Iterator[Finding]:
     """Warn if commits are meant to wait for a set on a remote file system, which can only be scanned."""
     if files.waits and (kind := remote_file_system(files.root)):
-        cause = f"commits cannot wait for files on {kind}"
+        cause = f"saves cannot wait for files on {kind}"
         effect = "they are scanned, and a disaster loses the newest"
         yield Finding(
             f"files-remote/{files.name}",
@@ -258,7 +258,7 @@ def check_watches(sets: Sequence[tuple[FolderSurvey, SetStatus | None]]) -> Iter
     if any(each.kind == FilesProblemKind.TOO_FEW_WATCHES for _, status in sets if status for each in status.problems):
         yield Finding("inotify", Severity.WARNING, f"{cause}, but the agent has got too few", remedy, subject="inotify")
     elif not limit.suffices(folders):
-        effect = "commits will not wait for the folders beyond that"
+        effect = "saves will not wait for the folders beyond that"
         yield Finding("inotify", Severity.WARNING, cause, remedy, effect, subject="inotify")
     elif not complete:
         remedy = "run this check again while the files agent runs, which counts all folders"

@@ -66,7 +66,7 @@ async def check_log(
     is the number of the switch that made the primary's site active. It has ended the fences of earlier catch-ups.
     """
     if spool is not None:
-        cause = f"{spool} holds confirmed changes"
+        cause = f"{spool} holds saves"
         effect = "`threefold protect` writes them to the log first, or sets the file aside if the log has gone on"
         return LogCheck(Finding("log-spool", Severity.WARNING, cause, _PROTECT, effect, subject=_NAME))
     rolled_back: dict[str, str] = {}
@@ -155,7 +155,7 @@ def finding(decision: LogContinuation | NewPart | None, lost_slot: str) -> Findi
         return Finding("log", Severity.OK, "the stores hold no log yet: protect begins one", subject=_NAME)
     if isinstance(decision, LogContinuation):
         return Finding("log", Severity.OK, f"the primary continues the log at {decision.at}{slot}", subject=_NAME)
-    lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
+    lacks = "; saves that it lacks stay recoverable from the stores" if decision.lacks else ""
     cause = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
     cause += "; a copy or a replaced primary first needs --take-over" if decision.lacks else ""
     return Finding("log-new-part", Severity.WARNING, cause, _PROTECT, subject=_NAME)

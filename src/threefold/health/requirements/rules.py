@@ -174,44 +174,42 @@ def _commits_wait(
     broken = Severity.CRITICAL if sync else Severity.WARNING
     if not our_ack_is_required(names, us):
         if us.lower() in listed or ("*" in names and (streams or facts.manager is None)):
-            cause = "lets a commit return once another standby confirms it, before it is on two storage servers"
+            cause = "lets a save return once another standby confirms it, before it is on two storage servers"
             yield Finding("standby-names-bypass", broken, f"{names!r} {cause}{later}{note}", wanted, subject=name)
         elif streams:
             yield Finding(
-                "standby-names", broken, f"commits do not wait for Threefold{later}{note}", wanted, subject=name
+                "standby-names", broken, f"saves do not wait for Threefold{later}{note}", wanted, subject=name
             )
         else:
             once = "`threefold protect` streams" + (f" and {unready} confirms" if unready else "")
-            cause = f"commits do not wait for Threefold yet; change this once {once}, or they hang{note}"
+            cause = f"saves do not wait for Threefold yet; change this once {once}, or they hang{note}"
             yield Finding("standby-names", Severity.WARNING, cause, wanted, subject=name)
         return
     if unlisted := [each for each in agents if each not in listed]:
-        cause = f"commits do not wait for the files of {', '.join(unlisted)}{later}"
+        cause = f"saves do not wait for the files of {', '.join(unlisted)}{later}"
         yield Finding("standby-names-files", Severity.WARNING, cause, wanted, subject=name)
     else:
-        yield Finding(
-            "standby-names", Severity.OK, f"every commit waits for {' and '.join((us, *agents))}", subject=name
-        )
+        yield Finding("standby-names", Severity.OK, f"every save waits for {' and '.join((us, *agents))}", subject=name)
     if is_starting and not _confirms(facts, us):
         yield replace(
             SERVER_STARTING,
             id=f"standby-absent/{us}",
             severity=Severity.WARNING,
-            consequence="commits wait",
+            consequence="saves wait",
             subject="standby",
         )
         # An agent that has not confirmed yet needs the stores too.
         listed = tuple(each for each in listed if each not in agents or not _streams(facts, each))
     elif not streams:
-        cause = f"every commit waits for {us}, which is not connected"
+        cause = f"every save waits for {us}, which is not connected"
         yield Finding(
             f"standby-absent/{us}",
             Severity.WARNING,
             cause,
             Remedy("-- shell: ", Command("protect")),
-            consequence="commits hang until `threefold protect` runs",
+            consequence="saves hang until `threefold protect` runs",
             subject="standby",
-            plain_consequence="commits hang until Threefold runs",
+            plain_consequence="saves hang until Threefold runs",
         )
     yield from _listed_agents(facts, listed, agents, wanted)
     if facts.manager is None:  # a manager also lists names that need not be connected
@@ -225,9 +223,9 @@ def _absent_standbys(facts: Facts, others: Sequence[str]) -> Iterator[Finding]:
             yield Finding(
                 f"standby-absent/{other}",
                 Severity.WARNING,
-                f"every commit waits for {other}, which is not connected",
+                f"every save waits for {other}, which is not connected",
                 remedy="-- start that standby, or take it out of synchronous_standby_names",
-                consequence="commits hang until it runs, also with max_wait",
+                consequence="saves hang until it runs, also with max_wait",
                 subject="standby",
             )
 
@@ -240,14 +238,14 @@ def _listed_agents(facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...
     for agent in dict.fromkeys(each for each in listed if each.startswith(FILES_STANDBY)):
         connected = _streams(facts, agent)
         if agent not in agents:
-            cause = f"every commit waits for {agent}, but no [[files]] here waits for that agent"
-            severity, effect = (Severity.WARNING, "") if connected else (Severity.CRITICAL, "commits hang")
+            cause = f"every save waits for {agent}, but no [[files]] here waits for that agent"
+            severity, effect = (Severity.WARNING, "") if connected else (Severity.CRITICAL, "saves hang")
             yield Finding(
                 f"standby-unknown/{agent}", severity, cause, wanted, effect, subject="synchronous_standby_names"
             )
         elif not connected:
-            cause = f"every commit waits for {agent}, which is not connected"
-            effect = "commits hang until it runs"
+            cause = f"every save waits for {agent}, which is not connected"
+            effect = "saves hang until it runs"
             yield Finding(
                 f"standby-absent/{agent}",
                 Severity.WARNING,
@@ -257,8 +255,8 @@ def _listed_agents(facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...
                 subject="standby",
             )
         elif not _confirms(facts, agent):
-            cause = f"every commit waits for {agent}, which has not confirmed yet"
-            effect = "commits hang until its first scan is on two stores"
+            cause = f"every save waits for {agent}, which has not confirmed yet"
+            effect = "saves hang until its first scan is on two stores"
             yield Finding(f"standby-scanning/{agent}", Severity.WARNING, cause, consequence=effect, subject="standby")
 
 
@@ -271,7 +269,7 @@ def _shared_names(facts: Facts, us: str) -> Iterator[Finding]:
         same = sum(each.state not in {"startup", "backup"} for each in _named(facts, name))
         if same > 1:
             cause = f"{same} standbys have the application_name {name}"
-            effect = "they can confirm commits in our place"
+            effect = "they can confirm saves in our place"
             remedy = "-- give the others another application_name"
             yield Finding(
                 f"standby-name-shared/{name}", Severity.CRITICAL, cause, remedy, effect, subject="application_name"
@@ -293,15 +291,15 @@ def _confirms(facts: Facts, name: str) -> bool:
     return any(each.state == "streaming" and each.confirms for each in _named(facts, name))
 
 
-_HANGS = "waits until a standby has replayed the commit, which storage servers never do: every commit would hang"
-_LOCAL = "waits at most for the primary's own disk: the last commits are lost with the site"
+_HANGS = "waits until a standby has replayed the save, which storage servers never do: every save would hang"
+_LOCAL = "waits at most for the primary's own disk: the last saves are lost with the site"
 _SYNC = {
-    "on": (Severity.OK, "commits wait until they are on two storage servers"),
+    "on": (Severity.OK, "saves wait until they are on two storage servers"),
     "remote_write": (Severity.WARNING, "has the same effect with durability = sync, but would not with async"),
 }
 _ASYNC = {
-    "remote_write": (Severity.OK, "commits wait only while the storage servers are more than max_lag behind"),
-    "on": (Severity.WARNING, "waits until each commit is on two storage servers, as durability = sync does"),
+    "remote_write": (Severity.OK, "saves wait only while the storage servers are more than max_lag behind"),
+    "on": (Severity.WARNING, "waits until each save is on two storage servers, as durability = sync does"),
 }
 
 

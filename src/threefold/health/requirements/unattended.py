@@ -14,7 +14,7 @@ def of_guard(facts: Facts, awaited: int) -> Iterator[Finding]:
     It holds a WAL sender for each of the ``awaited`` standbys, but only if that leaves one for a snapshot.
     """
     if not facts.monitor:
-        lack = f"cannot see which commits wait: {facts.role} lacks pg_monitor"
+        lack = f"cannot see which saves wait: {facts.role} lacks pg_monitor"
         yield _of_guard("guard-monitoring", lack, "see the finding about monitoring")
     if (limit := int(facts.settings["max_wal_senders"])) < (needed := max(facts.wal_senders, awaited) + awaited + 1):
         lack = f"may be unable to connect: max_wal_senders is {limit}, and {needed} are needed"
@@ -31,6 +31,6 @@ SPOOL_WITH_FILES = Finding(
     Severity.WARNING,
     "the spool does not hold files",
     'max_wait = "30s" in [system]',
-    "without two stores, the first upload makes all commits wait",
+    "without two stores, the first upload makes all saves wait",
     subject="without_quorum",
 )

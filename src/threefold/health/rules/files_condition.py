@@ -139,7 +139,7 @@ def slow_file_note(condition: SetCondition) -> Finding | None:
         fault_id(wanted.name, "slow-file"),
         Severity.NOTE,
         cause=f"files {wanted.name}: {names} {'changes' if len(files) == 1 else 'change'} all the time",
-        consequence="after each change, all commits wait until the whole file is read and its changes are stored",
+        consequence="after each change, all saves wait until the whole file is read and its changes are stored",
         remedy=(
             f"{strictest.condition}, set exclude = [{', '.join(map(quoted, patterns))}] for {wanted.name} in "
             "[[files]], and restart its agent. What is excluded is no longer protected: a recovery lacks it"
@@ -331,7 +331,7 @@ def _describe_pending(status: SetStatus) -> str:
 
 def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Finding]:
     """Return the cause and the reason for a set whose files commits do not wait for, with a remedy if one exists."""
-    text = "commits do not wait for them"
+    text = "saves do not wait for them"
     if not status.waits:  # the settings say so, and no outage is the cause
         name = fault_id(wanted.name, Cause.FOLLOWS)
         return Cause.FOLLOWS, Finding(name, Severity.WARNING, f"they are scanned, and {text}")

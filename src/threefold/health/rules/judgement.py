@@ -44,7 +44,7 @@ _WAITING_S: Final = 2.0  # after a wait this long while another fault exists, co
 _UNKNOWN_LOSSES: Final = Finding(
     "loss-unknown",
     Severity.UNKNOWN,
-    "unknown whether the primary lacks confirmed commits: cannot read the earlier parts of the log",
+    "unknown whether the primary lacks saves: cannot read the earlier parts of the log",
     Command("list"),
     explained_by=(Origin.STORES,),
 )
@@ -261,7 +261,7 @@ def missing_guard(commits: Commits, setup: Setup) -> Finding | None:
     """
     if setup.limit_s is None or commits.guard in {None, GUARD_SESSION}:
         return None
-    text = f"commits would wait longer than max_wait, {exact_duration(setup.limit_s)}"
+    text = f"saves would wait longer than max_wait, {exact_duration(setup.limit_s)}"
     if commits.guard == UNABLE_GUARD_SESSION:
         cause = f"{text}: the guard would get no WAL sender"
         plain_cause = f"{text}: PostgreSQL has no connection for the service that limits the wait"
@@ -352,7 +352,7 @@ def _concluded(assessment: Assessment, core: Core, around: Surroundings) -> Asse
     by_hand = advise(core.commits.manager, core.commits.standby_names)
     if setup.limit_s is None or core.commits.guard != GUARD_SESSION:
         return replace(concluded, way_out=by_hand)
-    by_itself = f"the guard lets work go on when a commit has waited for {exact_duration(setup.limit_s)}"
+    by_itself = f"the guard lets work go on when a save has waited for {exact_duration(setup.limit_s)}"
     return replace(concluded, way_out=Remedy.of_steps(by_itself, by_hand), goes_on_after_s=setup.limit_s)
 
 
@@ -366,7 +366,7 @@ def way_out_by_sql(manager: Manager | None = None, names: str = "") -> str:
     if not names:
         warning += "; keep your own standbys in the value; with Patroni or CloudNativePG, change it there instead"
     change = change_hint(manager, {NAMES: names_without_ours(names)}, current=names)
-    return Remedy(f"to let waiting commits return, which ends the protection ({warning}): ", change)
+    return Remedy(f"to let waiting saves return, which ends the protection ({warning}): ", change)
 
 
 def _blocks_commits(reason: Finding) -> bool:

@@ -32,7 +32,7 @@ _REACH_PRIMARY: Final = Remedy(
     "is PostgreSQL running, and reachable from here? ", Command("check").quoted, " also tests the login"
 )
 _REPAIR_LOGIN: Final = Remedy(Command("check").quoted, " shows how to repair the login")
-_PLAIN_STATES: Final = {"not voting": "does not count for commits", "filling": "is receiving its copy"}  # of a store
+_PLAIN_STATES: Final = {"not voting": "does not count for saves", "filling": "is receiving its copy"}  # of a store
 _VOTING: Final = frozenset({"voting", "behind"})
 
 
@@ -253,7 +253,7 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
     so commits that wait for it only degrade the state.
     """
     if commits.problems is None:
-        unknown = "cannot query the primary, so it is unknown whether commits wait for the stores"
+        unknown = "cannot query the primary, so it is unknown whether saves wait for the stores"
         yield Finding(
             "primary",
             Severity.UNKNOWN,
@@ -271,7 +271,9 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Finding]:
 
 def about_server(severity: Severity, state: str, remedy: str = "", **facts: Any) -> Finding:
     """Report the state of the DRaaS server, such as "was stopped". A newcomer knows that server as "Threefold"."""
-    return Finding("leader", severity, f"the DRaaS server {state}", remedy, plain_cause=f"Threefold {state}", **facts)
+    return Finding(
+        "leader", severity, f"the protection service {state}", remedy, plain_cause=f"Threefold {state}", **facts
+    )
 
 
 SERVER_STOPPED: Final = about_server(
@@ -322,10 +324,10 @@ def _of_leader(
             yield Finding(
                 "leader",
                 severity,
-                "this machine's clock is far ahead of the DRaaS server's, or that server no longer reports",
+                "this machine's clock is far ahead of the protection service's, or that service no longer reports",
                 _PROTECT,
                 since_s=leader.age_s,
-                plain_cause="this machine's clock is far ahead of Threefold's, or that server no longer reports",
+                plain_cause="this machine's clock is far ahead of Threefold's, or that service no longer reports",
             )
         else:
             yield _absent(replace(SERVER_SILENT, severity=severity), leader, commits, may_wait=may_wait)
@@ -337,7 +339,7 @@ def _without_beacon(*, has_quorum: bool) -> Finding:
         return Finding(
             "leader",
             Severity.CRITICAL,
-            "no DRaaS server has protected this database yet",
+            "no protection service has protected this database yet",
             _PROTECT,
             origin=Origin.SERVICE,
             plain_cause="Threefold has not protected this database yet",
@@ -345,7 +347,7 @@ def _without_beacon(*, has_quorum: bool) -> Finding:
     return Finding(
         "leader",
         Severity.UNKNOWN,
-        "unknown whether a DRaaS server runs: too few stores answer",
+        "unknown whether a protection service runs: too few stores answer",
         origin=Origin.STORES,
         explained_by=WHAT_STOPS_THE_SERVICE,
         plain_cause="unknown whether Threefold runs: too few stores answer",
@@ -363,7 +365,7 @@ def _unknown_whether_it_runs(why: str, remedy: str) -> Finding:
     return Finding(
         "leader",
         Severity.UNKNOWN,
-        f"unknown whether the DRaaS server runs: {why}",
+        f"unknown whether the protection service runs: {why}",
         remedy,
         explained_by=WHAT_STOPS_THE_SERVICE,
         plain_cause=f"unknown whether Threefold runs: {why}",
@@ -377,9 +379,9 @@ def _absent(failure: Finding, leader: LeaderSeen, commits: Commits, *, may_wait:
         return failure
     return replace(
         failure,
-        cause=f"{failure.cause}: commits wait until one runs",
+        cause=f"{failure.cause}: saves wait until one runs",
         blocks_commits=True,
-        plain_cause=f"{failure.plain.cause}: commits wait until it runs",
+        plain_cause=f"{failure.plain.cause}: saves wait until it runs",
         plain_failure=failure.plain.cause,
     )
 
@@ -408,8 +410,8 @@ def _of_state(
             yield replace(
                 too_few,
                 id="spool",
-                cause=f"commits are confirmed on the DRaaS server's own disk: {too_few.cause}",
-                plain_cause=f"commits are confirmed on Threefold's own disk: {too_few.cause}",
+                cause=f"saves are confirmed on the protection service's own disk: {too_few.cause}",
+                plain_cause=f"saves are confirmed on Threefold's own disk: {too_few.cause}",
             )
         case "waiting-for-primary" if not any(each.origin is Origin.DATABASE for each in commits.problems or ()):
             # The primary may be down, and then it has no commits to protect.
@@ -420,7 +422,7 @@ def _of_state(
             between = Finding(
                 "leader",
                 Severity.WARNING if leader.begins_epoch else Severity.CRITICAL,
-                "the DRaaS server begins a new epoch",
+                "the protection service begins a new epoch",
                 since_s=leader.age_s,
                 explained_by=WHAT_STOPS_THE_SERVICE,
                 plain_cause="Threefold reconnects to the stores",

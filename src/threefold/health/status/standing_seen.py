@@ -119,11 +119,9 @@ def _only_here_reason(count: LossCount | None, obstacle: ThreefoldError | None =
     hint = "copy what you need to production: rows, for example with pg_dump, and the files of that time"
     if count is None or not (count.transactions or count.exact):
         why = f"without the stores ({obstacle.message})" if obstacle else "from its WAL"
-        return Finding(
-            "only-here", Severity.CRITICAL, f"commits may exist only here: they cannot be counted {why}", hint
-        )
+        return Finding("only-here", Severity.CRITICAL, f"saves may exist only here: they cannot be counted {why}", hint)
     if not count.transactions:
-        return Finding("only-here", Severity.CRITICAL, "the stores have every commit of this primary")
+        return Finding("only-here", Severity.CRITICAL, "the stores have every save of this primary")
     subject = f"{amount(count)} {'transaction exists' if count.transactions == 1 else 'transactions exist'}"
     text = f"{subject} only here: written {period(count)}, in {places(count)}; this includes any that never returned"
     return Finding("only-here", Severity.CRITICAL, text, hint)

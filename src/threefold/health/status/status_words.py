@@ -22,7 +22,7 @@ from threefold.protect.reports.leader_beacon import LeaderStatus, StoreLine
 from threefold.protect.reports.lost_data import DATABASE
 from threefold.recover.before.recovery_points import RecoveryPoints
 
-PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
+PROTECTED_TEXT: Final = "each save is on two of three stores"
 LEFT_OUT_RPO: Final = "files that no set protects would be lost"
 UNKNOWN_RPO: Final = "unknown: see above"
 
@@ -147,7 +147,7 @@ def rpo_text(status: ProtectionStatus) -> str:
     if status.assessment.protected and not status.applications:
         if any(each.kind == "unlogged-tables" for each in status.assessment.reasons):
             return "0 for ordinary tables: the rows of unlogged ones would be lost"
-        return f"0: no confirmed change would be lost{except_accepted(status)}"
+        return f"0: no save would be lost{except_accepted(status)}"
     if status.assessment.goes_on:
         return "all that was saved since work went on unprotected"
     rpo = database_rpo_text(status)
@@ -267,9 +267,9 @@ def _measured_loss(status: ProtectionStatus) -> str:
     if losses := [*_of_database(status), *_of_files(status)]:
         return f"A recovery now could lose {together(losses)}."
     if not status.assessment.protected:
-        return "A recovery now would lose no confirmed row. For the files, see above."
+        return "A recovery now would lose no saved row. For the files, see above."
     further = "further " if status.has_open_loss else ""
-    return f"A recovery now would lose no {further}confirmed change{except_accepted(status)}."
+    return f"A recovery now would lose no {further}save{except_accepted(status)}."
 
 
 def _of_database(status: ProtectionStatus) -> Iterator[str]:

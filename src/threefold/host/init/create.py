@@ -56,7 +56,7 @@ dsn = "host=127.0.0.1 port={primary_port} user={user} dbname=postgres"
 password = "file:secrets/threefold.password"
 site = "this-machine"             # where the primary is
 data_dir = "primary"
-durability = "sync"               # a commit waits until it is on two of the three stores
+durability = "sync"               # a save waits until it is on two of the three stores
 max_lag = "1s"                    # only for durability = "async"
 log_between_copies = false        # any moment of the last week can be recovered; before that, only the kept copies
 {max_wait}

@@ -245,7 +245,7 @@ class Administrator:
             commits = await _commits(connection)
             if absent := sorted(set(standbys) - commits.confirming):
                 raise Refused(
-                    f"{', '.join(absent)} does not confirm on the server of --admin, so commits would hang",
+                    f"{', '.join(absent)} does not confirm on the server of --admin, so saves would hang",
                     hint="check that --admin names the server of [system] dsn",
                 )
             manager = await _manager(connection)
@@ -337,7 +337,8 @@ class Administrator:
                 return False
             if found["active"]:
                 raise Refused(
-                    f"a DRaaS server still uses the slot {slot}", hint="stop it on its host, and run this command again"
+                    f"a protection service still uses the slot {slot}",
+                    hint="stop it on its host, and run this command again",
                 )
             await self._apply(connection, [drop_slot(None, slot)])
             return True

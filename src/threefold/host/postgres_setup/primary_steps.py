@@ -91,8 +91,8 @@ def wait_settings(
     if optional := [name for name in others if not our_ack_is_required(current, name)]:
         raise Refused(
             f"synchronous_standby_names = {current!r} lets PostgreSQL choose among {', '.join(optional)}, and "
-            "PostgreSQL cannot combine a choice with a standby that every commit needs",
-            hint=f"list only the standbys that every commit needs; without others: {wanted_standby_names(agents)!r}",
+            "PostgreSQL cannot combine a choice with a standby that every save needs",
+            hint=f"list only the standbys that every save needs; without others: {wanted_standby_names(agents)!r}",
         )
     changes = {}
     if set(commits.awaited) != {APPLICATION_NAME, *agents}:
@@ -118,14 +118,14 @@ def _level_setting(commits: CommitSettings, others: Sequence[str], *, sync: bool
     level = commits.level and canonical(commits.level)
     if commits.some_apply or (others and level == "remote_apply"):
         raise Refused(
-            "commits with synchronous_commit = remote_apply would wait for Threefold for ever",
+            "saves with synchronous_commit = remote_apply would wait for Threefold for ever",
             hint="if no reader of a standby relies on it, set it to on; `threefold check` shows where it is set",
         )
     if level in {None, "remote_write"} or (level == "on" and (sync or others)):
         return {}
     if absent := sorted(set(others) - {name.lower() for name in commits.confirming}):
         raise Refused(
-            f"{', '.join(absent)} does not confirm, so commits would hang once they wait for standbys",
+            f"{', '.join(absent)} does not confirm, so saves would hang once they wait for standbys",
             hint="start it, or take it out of synchronous_standby_names",
         )
     return {"synchronous_commit": "on" if sync else "remote_write"}

@@ -57,18 +57,18 @@ async def check_continuation(order: RecoveryOrder, parts: Components, warn: Call
             log = await open_quorum_log(stores, parts.keyring, parts.clock, lambda _: None, part=moment.part)
         is_outdated = is_latest and await has_gone_on(log, moment)
     except (Damaged, NotFound, Unavailable) as error:  # the files may be readable
-        unknown = f"cannot check that the database in {folder} still has the latest commit: {error.message}"
+        unknown = f"cannot check that the database in {folder} still has the latest save: {error.message}"
         hint = "keep this database, and check the stores: threefold verify"
         return RepeatedRecovery(Refused(unknown, hint=hint) if is_latest else None)
     is_used = await asyncio.to_thread(has_committed, folder, log.extent.segment_size)
     hint = "" if is_used else reuse_hint(order.command_line, folder)
     if not is_outdated:
         return RepeatedRecovery(None, hint)
-    lacks = f"the database in {folder} lacks the latest commits: the log has gone on since it was recovered"
+    lacks = f"the database in {folder} lacks the latest saves: the log has gone on since it was recovered"
     warn(lacks)
     if read_marker(folder).isolated and not order.database.production:
         return RepeatedRecovery()
-    keep = "it may have commits of its own: keep it, and recover the latest state into a new folder"
+    keep = "it may have saves of its own: keep it, and recover the latest state into a new folder"
     return RepeatedRecovery(Refused(lacks, hint=hint or keep), hint)
 
 

@@ -287,7 +287,7 @@ class GuardRecorder:
         with suppress(ThreefoldError, TimeoutError):
             async with line_timeout(_READ_TIMEOUT_S):
                 if self._notifier.access and (full := await self._full_line(self._notifier.access)):
-                    log_event("the guard confirms commits until the stores have caught up", reason=full)
+                    log_event("the guard confirms saves until the stores have caught up", reason=full)
                     return full
         return ""
 

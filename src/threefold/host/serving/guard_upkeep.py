@@ -145,7 +145,7 @@ class GuardUpkeep:
         is_used = is_running(files) and (files.knowledge() or Knowledge()).allowed  # its settings may be newer
         if is_used or self._parts.clock.monotonic() - self._guard_seen_at < _WITHDRAW_AFTER_S:
             return False
-        self._obstacle = "the settings of the Threefold service have no max_wait"
+        self._obstacle = "the settings of the protection service have no max_wait"
         await self._tell_guard()
         self._obstacle = None  # a guard that records the limit again must keep that knowledge
         return await self._records.withdraw_limit(declared)

@@ -180,7 +180,7 @@ async def _move_protection(
     standbys = _confirming_servers(folder)
     if not (units and standbys):
         return []
-    note("waiting until the services confirm commits")
+    note("waiting until the services confirm saves")
     late = [each for each in units if each not in running]  # a spool has one writer
     async with _taken(folder, list(standbys), units, clock):
         for name in standbys:
@@ -207,7 +207,7 @@ async def _taken(folder: Path, names: Sequence[str], units: Sequence[str], clock
             # An `up` of an earlier release takes no server back, so the units keep trying.
             raise ThreefoldError(
                 f"the hand-over has failed, and `threefold up` has not started {' and '.join(sorted(ran))} again",
-                hint=f"commits may be waiting: run `systemctl stop {' '.join(units)}`, and restart `threefold up`",
+                hint=f"saves may be waiting: run `systemctl stop {' '.join(units)}`, and restart `threefold up`",
             ) from None
         systemctl("stop", "--no-block", *units)
         raise

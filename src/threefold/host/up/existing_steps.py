@@ -292,7 +292,7 @@ class ExistingPrimarySteps:
                     return access
             except Unavailable as error:
                 if not self.began and await self.primary.waits_for_us():
-                    self._reports.warn(f"{error.message}. Its commits wait for Threefold, so the servers start now")
+                    self._reports.warn(f"{error.message}. Its saves wait for Threefold, so the servers start now")
                     await self._start_servers(stack)
                 elif not (reported or self.began):
                     self._reports.warn(_primary_away(self._home, self.primary, error))
@@ -437,7 +437,7 @@ class ExistingPrimarySteps:
             manager = await self.primary.manager()
             changes = wait_settings(commits, agents, sync=sync, manager=manager)
             if changes and self._administrator is not None and manager is None:
-                self._reports.note("making commits wait")
+                self._reports.note("making saves wait")
                 await self._administrator.make_commits_wait(self.primary, standbys, agents, sync=sync)
                 changes = {}
         except ThreefoldError as error:

@@ -74,7 +74,7 @@ class GuardKeeper:
                 self._started = start_guard(self._files, self._duty.config)
                 report(reports.note, Detail(f"starting the guard, as process {self._started}"))
         except (ThreefoldError, OSError) as error:
-            report(reports.warn, f"the guard did not start, so commits can wait without a limit: {with_hint(error)}")
+            report(reports.warn, f"the guard did not start, so saves can wait without a limit: {with_hint(error)}")
 
     async def stop(self) -> None:
         if self.is_responsible():

@@ -80,7 +80,7 @@ async def release_wait(primary: ExistingPrimary, administrator: Administrator) -
     before, after = await administrator.release(primary)
     if await _still_waits(primary):
         raise Refused(
-            "commits still wait for Threefold, so nothing was stopped",
+            "saves still wait for Threefold, so nothing was stopped",
             hint="--admin must name a superuser of the server that Threefold protects",
         )
     return before, after
@@ -140,7 +140,7 @@ async def stores_in_use(home: Home) -> tuple[list[str], str]:
     return [name for name in local if name in used], ""
 
 
-def remove_services(home: Home, reports: RestartCallbacks, done_before: str = "commits no longer wait") -> list[str]:
+def remove_services(home: Home, reports: RestartCallbacks, done_before: str = "saves no longer wait") -> list[str]:
     """Remove the system's units, and return their names. Raises ThreefoldError, which may name ``done_before``."""
     name, installed = home.settings.system.name, installed_units(SYSTEM_UNITS)
     if installed and (file := systems_folder() / f"{name}.toml").resolve() == home.config:

@@ -196,7 +196,7 @@ class LocalPrimary:
                 deadline = self._clock.monotonic() + _STREAMING_TIMEOUT_S
             if self._clock.monotonic() > deadline:
                 raise Unavailable(
-                    f"the DRaaS server does not stream after {_STREAMING_TIMEOUT_S} s",
+                    f"the protection service does not stream after {_STREAMING_TIMEOUT_S} s",
                     hint="see its log for the reason",
                 )
             await self._clock.sleep(_POLL_S)

@@ -226,7 +226,7 @@ async def _watch_primary(stack: Stack, clock: Clock, reports: RestartCallbacks, 
             report(reports.warn, f"{stack.failure}\n{advice()}")
         stack.restore_pid_files()
         if stack.failure and _is_being_recovered(stack) and ProcessRole.CRM in stack.children:
-            report(reports.note, "a recovery has begun: the CRM is stopped until commits wait for the stores again")
+            report(reports.note, "a recovery has begun: the CRM is stopped until saves wait for the stores again")
             await stack.stop_process(ProcessRole.CRM)
             del stack.children[ProcessRole.CRM]
         for place in places_of(stack.home):
@@ -254,7 +254,9 @@ async def _adopt(stack: Stack, place: PrimaryPlace, reports: RestartCallbacks) -
     stack.failure = ""
     if ProcessRole.CRM not in stack.children:
         await _keep_crm(stack, reports)
-    report(reports.note, f"PostgreSQL runs again, at site {place.site} on port {place.port}, with the DRaaS server")
+    report(
+        reports.note, f"PostgreSQL runs again, at site {place.site} on port {place.port}, with the protection service"
+    )
     return stack.primary.pid
 
 

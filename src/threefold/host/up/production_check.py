@@ -33,7 +33,7 @@ from threefold.settings.home import Home
 
 _POLL_S: Final = 2.0
 _CONSEQUENCE: Final = (
-    "If this database takes over, the other one stops confirming commits, and its newer changes are not brought here."
+    "If this database takes over, the other one stops confirming saves, and its newer changes are not brought here."
 )
 _UNKNOWN_OUTCOME: Final = (
     "whether this database has taken over is unknown.\n"

@@ -184,7 +184,7 @@ class Stack(Servers):
             await asyncio.wait({streaming, ended}, return_when=asyncio.FIRST_COMPLETED)
             if not streaming.done():
                 error, hint = child.last_error
-                raise Unavailable(f"the DRaaS server ended immediately: {error}", hint=hint)
+                raise Unavailable(f"the protection service ended immediately: {error}", hint=hint)
             await streaming
         finally:
             streaming.cancel()

@@ -111,7 +111,7 @@ class Finding:
     names: tuple[str, ...] = ()  # what the cause lists, such as the settings that have changed
 
     # The words for a newcomer. Each is needed only if it differs from the text above.
-    plain_cause: str = ""  # without terms such as "DRaaS server", "leader" or "guard"
+    plain_cause: str = ""  # without terms such as "leader", "epoch" or "guard"
     plain_consequence: str = ""
     plain_failure: str = ""  # only what has failed, if the cause also says what that does to commits
     outlook: str = ""  # a sentence on how long this can go on

@@ -271,7 +271,7 @@ class GuardSession:
         if row["timeline"] is None:
             raise Unavailable("the server is in recovery: it takes no writes")
         if not row["sees"]:
-            raise BadInput("the role cannot see which commits wait", hint="grant it pg_monitor: `threefold check`")
+            raise BadInput("the role cannot see which saves wait", hint="grant it pg_monitor: `threefold check`")
         predecessor = predecessor_of(row["upgraded_from"], row["system"], self._marks.slot)
         self._server = DescribedServer(row["system"] % 2**64, int(row["timeline"], 16), predecessor=predecessor)
         if self._server.timeline > 1:  # only a replication connection may read the history file

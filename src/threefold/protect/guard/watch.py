@@ -218,7 +218,7 @@ class Guard:
     async def disconnect(self) -> None:
         """Close the guard's session and its standby connections. Commits then wait for the real standbys again."""
         if self._links:
-            self._report("the guard no longer confirms commits", level="warning")
+            self._report("the guard no longer confirms saves", level="warning")
         await self._leave()
         self._policy.interrupted(self._clock.monotonic())
         primary, self._primary = self._primary, None
@@ -275,7 +275,7 @@ class Guard:
         else:
             await primary.rename(HELD_GUARD_SESSION if refusal else GUARD_SESSION)
         refusal = (refusal or failure) if wanted else ""
-        self._log_once("refusal", "commits wait, and the guard does not end that", refusal, "threefold status", "error")
+        self._log_once("refusal", "saves wait, and the guard does not end that", refusal, "threefold status", "error")
         return refusal
 
     async def _hold_reserves(self, primary: Primary, reading: Reading, now: float) -> None:
@@ -351,7 +351,7 @@ class Guard:
         await self._leave()
         self._going_on = ""
         self._save(lambda: self._folder.set_going_on(""))
-        self._report("commits wait for the stores again")
+        self._report("saves wait for the stores again")
 
     async def _stand_in(self, primary: Primary, reading: Reading, wanted: StandIn) -> None:
         """Let waiting commits return unprotected, by posing as a synchronous standby that confirms WAL unstored.
@@ -408,8 +408,8 @@ class Guard:
         """
         start = min(position for position in (reading.stored, reading.released(name), reading.wal_end) if position)
         key = period_key(reading.server.system, reading.server.timeline, start, self._clock.new_id()[:8])
-        standby = "the DRaaS server" if name == APPLICATION_NAME else f"the files agent {name}"
-        cause = f"{standby} {'did not confirm commits' if reading.real(name) else 'is not connected'}"
+        standby = "the protection service" if name == APPLICATION_NAME else f"the files agent {name}"
+        cause = f"{standby} {'did not confirm saves' if reading.real(name) else 'is not connected'}"
         self._periods.append(Period(key, self._clock.now().isoformat(timespec="seconds"), cause))
         self._waited_s = self._policy.waited_s(self._clock.monotonic())
         self._going_on = self._going_on or "limit"

@@ -123,11 +123,9 @@ class LogDelay:
         report, now = self._deps.report, self._deps.clock.monotonic()
         lacks_stores = status.state == "waiting-for-stores" and not status.waits_for_line
         if lacks_stores and not self._lacks_stores:
-            report(
-                "commits wait: too few stores answer", level="error", reason=status.reason, origin=Origin.STORES.value
-            )
+            report("saves wait: too few stores answer", level="error", reason=status.reason, origin=Origin.STORES.value)
         elif self._lacks_stores and not lacks_stores and status.state != "spooling":
-            report("two stores answer again: commits go on")
+            report("two stores answer again: saves go on")
         self._lacks_stores = lacks_stores
         if status.waits_for_line:
             if self._line_logged_at is None or now - self._line_logged_at >= _LOG_INTERVAL_S:

@@ -133,7 +133,9 @@ class _Fence:
         declarations = await declared.sentences(before.system_identifier, before.timeline)
         for key, sentence in declarations.items():
             if epoch_of(key) >= _last_appending_epoch(before.found):
-                raise Unavailable(sentence, hint="the DRaaS server writes them to the stores as soon as two answer")
+                raise Unavailable(
+                    sentence, hint="the protection service writes them to the stores as soon as two answer"
+                )
         fenced = await self._fence(scope, incarnations, before, switch)
         notes = list(declarations.values())
         if declared.limited:

@@ -198,7 +198,7 @@ class _Server:
                     continue
                 if not self._stays or isinstance(error, Refused):
                     raise
-                self._deps.report("another Threefold service leads: waiting again", reason=error.message)
+                self._deps.report("another protection service leads: waiting again", reason=error.message)
                 self._fenced = 0 if leading.receiver.has_streamed else self._fenced + 1
                 self._by_another = True
                 take_over = False

@@ -121,7 +121,7 @@ def _report_wait(deps: LeaderContext, leader: LeaderStatus | None) -> None:
     """Log why this DRaaS server does not take over at once."""
     if leader is None:
         deps.report(
-            "waiting: too few stores answer to know whether another Threefold service runs",
+            "waiting: too few stores answer to know whether another protection service runs",
             level="warning",
             origin=Origin.STORES.value,
         )

@@ -128,11 +128,11 @@ class Epoch:
         try:
             beacons = await leader_beacon.read_leaders(self._deps.stores, self._deps.keyring)
         except BadInput as other:
-            raise Fenced(f"another Threefold service leads: {other.message}", hint=other.hint) from None
+            raise Fenced(f"another protection service leads: {other.message}", hint=other.hint) from None
         newer = max(beacons, key=lambda each: each.epoch, default=None)
         if newer is not None and newer.epoch > self.number:
             raise Fenced(
-                f"epoch {newer.epoch} has begun on {newer.host}: this Threefold service's epoch {self.number} is over",
+                f"epoch {newer.epoch} has begun on {newer.host}: this protection service's epoch {self.number} is over",
                 hint="this server has stopped and acknowledges nothing more; the other one leads now",
             )
         return sum(each.epoch == self.number for each in beacons) >= QUORUM
@@ -163,7 +163,7 @@ class Epoch:
     def ended_by_another(self) -> Fenced:
         """Build the error that says that another DRaaS server has fenced this epoch."""
         return Fenced(
-            f"epoch {self.number} was ended by another Threefold service: {self.appender.fenced}",
+            f"epoch {self.number} was ended by another protection service: {self.appender.fenced}",
             hint="this server has stopped and acknowledges nothing more; the other one leads now",
         )
 

@@ -318,7 +318,7 @@ class CommitLog:
         self._known = texts
         if not texts:
             if before:
-                report("commits wait for the stores" + (" again" if self._waited else ""))
+                report("saves wait for the stores" + (" again" if self._waited else ""))
             self._waited = True
             return
         if texts == before:
@@ -327,9 +327,9 @@ class CommitLog:
         hint = "threefold check" if is_verbatim(hint) else hint  # a log line cannot be pasted
         facts: dict[str, Any] = {"reason": reason, "hint": hint, "origin": Origin.SETTING.value}
         if not self._waited:  # the normal state until synchronous_standby_names is set
-            report("commits do not wait for the stores yet", level="warning", **facts)
+            report("saves do not wait for the stores yet", level="warning", **facts)
         else:
-            report("commits no longer wait for the stores", level="error", **facts)
+            report("saves no longer wait for the stores", level="error", **facts)
 
 
 class WatchDeps(Protocol):
@@ -417,7 +417,7 @@ class PrimaryWatch:
         """Keep an unexpected error of a query for the beacon, and log it unless it repeats the last one."""
         if error != self._error:
             self._deps.report(
-                "unknown whether commits wait for the stores", level="error", reason=error, origin=Origin.DATABASE.value
+                "unknown whether saves wait for the stores", level="error", reason=error, origin=Origin.DATABASE.value
             )
         self._error = error
 

@@ -281,8 +281,9 @@ async def require_production(parts: Components, action: str) -> Judgement | None
         raise _refusal(action, standing_reason(standing, leader, parts.settings, is_other_system=is_other_system))
     if judgement is not None and judgement.contested:
         raise Unavailable(
-            f"cannot {action}: the DRaaS server's last report is about another server, or an earlier start of this one",
-            hint="run this where production runs; `threefold status` shows the DRaaS server",
+            f"cannot {action}: the protection service's last report is about another server, or an earlier start "
+            "of this one",
+            hint="run this where production runs; `threefold status` shows the protection service",
         )
     return judgement
 

@@ -244,7 +244,7 @@ class ProductionGate:
         last = self._chain[-1]
         head = self._log.head
         if last.epoch > epoch:
-            raise Fenced(f"epoch {epoch} was ended by another Threefold service before it started")
+            raise Fenced(f"epoch {epoch} was ended by another protection service before it started")
         if adds or last.epoch > head.epoch or not head.is_beyond(last.log_end):
             await self._put(log, last)
 

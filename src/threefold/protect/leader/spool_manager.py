@@ -141,7 +141,7 @@ class SpoolFile:
                 size += _FRAME.size + frame[1]
             if not drained and ((frame and frame[1]) or _has_later_frame(file, size, end, first=size == len(line))):
                 raise Damaged(
-                    f"{path} is damaged at {end}, and has confirmed changes after it",
+                    f"{path} is damaged at {end}, and has saves after it",
                     hint="move the file away, and keep it: `threefold protect` then takes the WAL that the primary "
                     "still has",
                 )
@@ -381,7 +381,7 @@ class SpoolManager:
                 self._end(spool)
                 return
         self._report(
-            "too few stores answer, commits are kept on this disk alone",
+            "too few stores answer, saves are kept on this disk alone",
             level="error",
             start=str(spool.start),
             file=str(spool.path),
@@ -441,7 +441,7 @@ class SpoolManager:
         """Log that commits wait because the spool takes no WAL, once until it has taken some again."""
         if not self._full:
             self._full = True
-            self._report("the spool takes no more: commits wait", level="error", reason=reason)
+            self._report("the spool takes no more: saves wait", level="error", reason=reason)
 
     # --- background tasks ---
 

@@ -202,11 +202,11 @@ class WalReceiver:
         ours = await epoch.look_for_newer()
         try:
             if ours and await end_stream(link.dsn, self._primary.slot):
-                self._deps.report("ended the stream that another Threefold service left behind", level="warning")
+                self._deps.report("ended the stream that another protection service left behind", level="warning")
                 return  # reconnect immediately: the other server, if it is alive, reconnects soon as well
         except ThreefoldError as refusal:
             self._deps.report(
-                "cannot end the stream of another Threefold service", level="warning", reason=refusal.message
+                "cannot end the stream of another protection service", level="warning", reason=refusal.message
             )
         await self._connector.pause_after(error)
 

@@ -31,8 +31,8 @@ from threefold.protect.primary.commit_rules import (
 from threefold.protect.primary.manager_advice import NAMES, hint, replaced_standbys, standby_names
 from threefold.protect.primary.primary_facts import Override
 
-_SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
-WAIT: Final = "commits wait: "
+_SYNC: Final = 'where no save may be lost: durability = "sync" in [system]'
+WAIT: Final = "saves wait: "
 _STALLED_S: Final = 10.0  # an agent with this lag counts as stalled
 
 
@@ -69,12 +69,12 @@ def waiting_for(failure: Finding) -> Finding:
 
 GOES_ON: Final = commit_finding(
     Effect.UNCONFIRMED,
-    "work goes on unprotected: the guard confirms commits, and a loss of the site would lose them",
+    "work goes on unprotected: the guard confirms saves, and a loss of the site would lose them",
     "the protection returns by itself when the cause ends",
     explained_by=ANY_ORIGIN,
     traits=(Trait.GOES_ON,),
-    plain_cause="work goes on unprotected: commits do not wait for the stores, and a loss of the site would lose them",
-    plain_failure="commits do not wait for the stores, and a loss of the site would lose them",
+    plain_cause="work goes on unprotected: saves do not wait for the stores, and a loss of the site would lose them",
+    plain_failure="saves do not wait for the stores, and a loss of the site would lose them",
 )
 
 
@@ -232,12 +232,12 @@ def _not_required(state: PrimaryState, us: str) -> Finding:
         advice = Remedy(Command("protect"), "; once it streams, ", advice)
 
     if us.lower() in listed_standbys(names) or "*" in names:
-        text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
+        text = f"saves do not always wait for the stores: {names!r} accepts another standby's confirmation"
         if state.manager is None and (gone := replaced_standbys(None, names, state.wanted_names(us))):
             advice = Remedy.of_steps(advice, gone)
         return commit_finding(Effect.UNCONFIRMED, text, advice)
     value = repr(names) if names.strip() else "empty"
-    text = f"commits do not wait for the stores: synchronous_standby_names is {value}"
+    text = f"saves do not wait for the stores: synchronous_standby_names is {value}"
     return commit_finding(Effect.UNCONFIRMED, text, advice, origin=Origin.SETTING)
 
 
@@ -253,14 +253,14 @@ def _settings(state: PrimaryState, *, sync: bool) -> Iterator[Finding]:
         yield commit_finding(Effect.UNKNOWN, text, f"on the primary: ALTER ROLE {identifier(state.role)} RESET {name};")
     elif (effect := _effect(state.synchronous_commit, sync=sync)) is not None:
         advice = hint(state.manager, {name: "on" if sync else "remote_write"})
-        yield _unsafe_value(effect, state.synchronous_commit, "commits", advice, blocks_all=blocks_all)
+        yield _unsafe_value(effect, state.synchronous_commit, "saves", advice, blocks_all=blocks_all)
 
     for each in state.overrides:
         if (effect := _effect(each.value, sync=sync)) is not None:
             yield _unsafe_value(
                 effect,
                 each.value,
-                f"commits of {each.whose}",
+                f"saves of {each.whose}",
                 f"on the primary: {each.reset}",
                 blocks_all=blocks_all and each not in narrower,
             )
@@ -278,7 +278,7 @@ def _effect(value: str, *, sync: bool) -> Effect | None:
 
 
 def _unsafe_value(effect: Effect, value: str, commits: str, advice: str, *, blocks_all: bool) -> Finding:
-    """Describe what a value of synchronous_commit does to ``commits``, a text such as "commits of role app"."""
+    """Describe what a value of synchronous_commit does to ``commits``, a text such as "saves of role app"."""
     setting = f"synchronous_commit is {canonical(value)}"
     match effect:
         case Effect.UNCONFIRMED:
@@ -315,13 +315,13 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[Finding]:
 
     named = [each for each in state.senders if each.name == us.lower()]
     if any(not each.ours and each.sync_state in {"sync", "quorum"} for each in named):
-        text = f"another standby has the application_name {us}, and commits return on its confirmation"
+        text = f"another standby has the application_name {us}, and saves return on its confirmation"
         yield commit_finding(Effect.UNCONFIRMED, text, "give that standby another application_name")
         return
     count, listed = parse_standby_names(state.standby_names) or (1, ())
     others = [each.name for each in state.senders if each.counts and each.name != us.lower()]
     if len(others) >= count:
-        text = "commits do not always wait for the stores: several other standbys share an application_name"
+        text = "saves do not always wait for the stores: several other standbys share an application_name"
         yield commit_finding(Effect.UNCONFIRMED, text, "give each standby its own application_name")
         return
 
@@ -351,7 +351,7 @@ def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Findi
         if not state.slot_lost:
             yield _held_back(
                 state,
-                "no DRaaS server is connected to the primary",
+                "no protection service is connected to the primary",
                 Command("protect"),
                 origin=Origin.SERVICE,
                 plain_cause="Threefold is not connected to the primary",
@@ -359,23 +359,23 @@ def _draas_server(ours: WalSender | None, state: PrimaryState) -> Iterator[Findi
     elif ours.state != "streaming":
         yield _held_back(
             state,
-            f"the DRaaS server is not streaming yet ({ours.state})",
+            f"the protection service is not streaming yet ({ours.state})",
             explained_by=ANY_ORIGIN,
             plain_cause=f"Threefold is not streaming yet ({ours.state})",
         )
     elif ours.sync_state == "async" and ours.flushed is None:  # PostgreSQL shows this until the first confirmation
         yield _held_back(
             state,
-            "the DRaaS server has not confirmed yet",
+            "the protection service has not confirmed yet",
             explained_by=ANY_ORIGIN,
             plain_cause="Threefold has not confirmed yet",
         )
     elif ours.sync_state not in {"sync", "quorum"} and not state.stand_in:  # a guard may have its place
         yield commit_finding(
             Effect.UNCONFIRMED,
-            f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}",
+            f"saves do not wait for the stores: the primary counts the protection service as {ours.sync_state}",
             Command("check"),
-            plain_cause=f"commits do not wait for the stores: the primary counts Threefold as {ours.sync_state}",
+            plain_cause=f"saves do not wait for the stores: the primary counts Threefold as {ours.sync_state}",
         )
 
 

@@ -124,7 +124,7 @@ class Registry:
             raise NotFound(f"process {name} not found", hint="`threefold upgrade check` lists the names")
         if name == LEADER:
             raise Refused(
-                "cannot remove the leader: other DRaaS servers and agents need its beacon",
+                "cannot remove the leader: other protection services and agents need its beacon",
                 hint="start this version's `threefold protect` in its place",
             )
         if name != EARLIER_BUILDS and not force:

@@ -29,7 +29,7 @@ from threefold.kernel.crypto.keys import Keyring, outdated_key_file
 from threefold.kernel.crypto.sealed_document import DocumentFormat
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.parsing.json_records import Mandatory, TextLsn, from_json
-from threefold.protect.primary.commit_wait import WAIT, CommitReport, Effect, commit_finding, effect_of
+from threefold.protect.primary.commit_wait import CommitReport, Effect, commit_finding, effect_of
 from threefold.protect.reports.check_results import Results, from_record, to_record
 from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.stored_findings import (
@@ -37,6 +37,7 @@ from threefold.protect.reports.stored_findings import (
     facts_record,
     finding_from,
     finding_record,
+    in_earlier_words,
     remedy_from,
     remedy_record,
     with_facts,
@@ -152,13 +153,22 @@ def leader_record(status: LeaderStatus) -> dict[str, Any]:
 
 
 def _problem_record(problem: Finding) -> dict[str, Any]:
-    """Return a problem of the primary's commits in the form that it has in a beacon."""
+    """Return the fields of a problem of the primary's commits."""
     texts = {"effect": effect_of(problem).value, "text": problem.text, "hint": problem.remedy}
     return {**texts, FACTS: facts_record(problem)}
 
 
+def _stored_problem(problem: Finding) -> dict[str, Any]:
+    """Lay out a problem for a beacon, with its text in two wordings.
+
+    An earlier release decides by the words of "text" whether commits wait, and whether a switch would lose some.
+    """
+    return _problem_record(problem) | {"text": in_earlier_words(problem.text), "shown": problem.text}
+
+
 def _problem_from(record: Mapping[str, Any]) -> Finding:
-    problem = commit_finding(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
+    text = record.get("shown", record["text"])
+    problem = commit_finding(Effect(record["effect"]), str(text), str(record["hint"]))
     return with_facts(problem, record.get(FACTS))
 
 
@@ -166,7 +176,7 @@ def _barred_from(record: Mapping[str, Any]) -> Finding | None:
     """Read why a catch-up keeps the server from leading. An earlier release says that only in the beacon's reason."""
     if record.get("barred"):
         return finding_from(record["barred"])
-    if record["state"] != "waiting-for-primary" or not record["reason"].startswith(WAIT):
+    if record["state"] != "waiting-for-primary" or not record["reason"].startswith("commits wait: "):
         return None
     cause, _, remedy = record["reason"].partition("; ")
     return with_facts_of_text(Finding("leader", Severity.CRITICAL, cause, remedy))
@@ -175,6 +185,10 @@ def _barred_from(record: Mapping[str, Any]) -> Finding | None:
 def _stored_status(status: LeaderStatus) -> dict[str, Any]:
     """Lay out a leader's status for its beacon, so that the first version of Threefold can read it too."""
     record = leader_record(status) | {"settled": str(status.settled), "received": str(status.received)}
+    if status.commits is not None:
+        record["commits"]["problems"] = [_stored_problem(each) for each in status.commits.problems]
+    if status.barred is not None:  # an earlier release recognises that by the reason's words
+        record["reason"] = in_earlier_words(status.reason)
     record["remedies"] = {name: remedy_record(each) for name, each in status.remedies.items()}
     later = {name: record.pop(name) for name in _LATER_FIELDS}
     later |= {name: value for name in PACE_FIELDS if (value := record.pop(name))}

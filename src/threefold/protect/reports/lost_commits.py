@@ -185,9 +185,9 @@ def describe(loss: Loss) -> str:
     """Describe an undecided loss for the operator: which primary lacks how many transactions, when and where."""
     count, server = loss.count, f"the primary that took over at {_moment(loss.part.ended)}"
     if count is None:
-        return f"unknown whether {server} lacks confirmed commits: {loss.trouble or 'they are not counted yet'}"
+        return f"unknown whether {server} lacks saves: {loss.trouble or 'they are not counted yet'}"
     if not count.transactions:
-        return f"{server} may lack confirmed commits: its WAL differs from the log's since an unknown position"
+        return f"{server} may lack saves: its WAL differs from the log's since an unknown position"
     what = f"{amount(count)} {'transaction' if count.transactions == 1 else 'transactions'}"
     prepared = f" ({count.prepared:,} only prepared)" if count.prepared else ""
     return f"{server} lacks {what} of the log{prepared}: written {period(count)}, in {places(count)}; {_UNANSWERED}"

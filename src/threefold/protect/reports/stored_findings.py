@@ -3,6 +3,9 @@
 Each record keeps the keys and texts that released builds read. The facts go beside them, under the key "facts". A
 record without that key is from an earlier release, or was rewritten by one. Only then are the texts searched, in
 `with_facts_of_text`. That also reads the cause of a guard's period, in which earlier releases refuse a new field.
+
+Those releases say "commits" and "DRaaS server" where this one says "saves" and "protection service". A text that one of
+them has copied can have either wording.
 """
 
 from __future__ import annotations
@@ -113,6 +116,31 @@ def _part_from(part: str | Mapping[str, Any]) -> str:
     return Command(part["verb"], *part["arguments"], runs_as=RunsAs(part["runs_as"]))
 
 
+# The phrases that the patterns below depend on, as the releases without facts word them, and as this one does.
+_REWORDED: Final = (
+    ("DRaaS server", "protection service"),
+    ("commits wait", "saves wait"),
+    ("commits do not", "saves do not"),
+    ("commits never return", "saves never return"),
+    ("commits of ", "saves of "),
+    ("confirms commits", "confirms saves"),
+    ("count for commits", "count for saves"),
+)
+
+
+def in_earlier_words(text: str) -> str:
+    """Word a text as the releases without facts do, which decide by its words: "saves wait" becomes "commits wait"."""
+    for earlier, present in _REWORDED:
+        text = text.replace(present, earlier)
+    return text
+
+
+def _in_present_words(text: str) -> str:
+    for earlier, present in _REWORDED:
+        text = text.replace(earlier, present)
+    return text
+
+
 # The sentences of the releases that stored no facts. They never change: a new finding needs no pattern here.
 # Each pattern is searched in "ID: TEXT". In the first two tables, the first match applies.
 _OLD_ORIGINS: Final = (
@@ -184,8 +212,7 @@ _OLD_TERMS: Final = (
     (r"no DRaaS server has protected", "Threefold has not protected"),
     (r"commits wait until one runs", "commits wait until it runs"),
     (r"(the|a) DRaaS server", "Threefold"),
-    (r"DRaaS server", "Threefold service"),
-    (r"\b(a|no|the|its) leader(?= )", r"\1 Threefold service"),
+    (r"\b(a|no|the|its) leader(?= )", r"\1 protection service"),
     (r"cannot be fenced", "cannot be locked out"),
     (r"begins a new epoch", "reconnects to the stores"),
     (r"the guard confirms commits", "commits do not wait for the stores"),
@@ -203,7 +230,8 @@ _OLD_START: Final = r"(?<!of `)(threefold protect(?! --|` counts)|threefold file
 
 def with_facts_of_text(finding: Finding) -> Finding:
     """Fill the facts of a finding from its sentences, as an earlier release has written them."""
-    line = f"{finding.id}: {finding.text}"
+    line = in_earlier_words(f"{finding.id}: {finding.text}")
+    cause = in_earlier_words(finding.cause)
 
     origin = None
     if re.match(_OLD_IDS_OF_COMMITS, line) or finding.id == "stores-erased":
@@ -217,11 +245,11 @@ def with_facts_of_text(finding: Finding) -> Finding:
     named = match.groupdict("") if (match := re.search(_OLD_NAMES, line)) else {}
     names = named.get("agent") or named.get("changes")
 
-    plain_cause = _without_old_terms(re.sub(_OLD_REPETITION, "", finding.cause))
-    if error := finding.cause.partition("unknown whether commits wait for the stores: ")[2]:
+    plain_cause = _without_old_terms(re.sub(_OLD_REPETITION, "", cause))
+    if error := cause.partition("unknown whether commits wait for the stores: ")[2]:
         failure = f"Threefold cannot query PostgreSQL: {error}"
     else:
-        failure = re.sub(_OLD_EFFECT, "", finding.cause)
+        failure = re.sub(_OLD_EFFECT, "", cause)
     outlook = re.search(r"The primary has room for .*", finding.text)
 
     # The commands that start a process become data, because each user has their own. The split has them at odd places.
@@ -242,8 +270,8 @@ def with_facts_of_text(finding: Finding) -> Finding:
         host=named.get("host", ""),
         names=tuple(names.split(", ")) if names else (),
         plain_cause=plain_cause,
-        plain_consequence=_without_old_terms(finding.consequence),
-        plain_failure=_without_old_terms(failure) if failure != finding.cause else "",
+        plain_consequence=_without_old_terms(in_earlier_words(finding.consequence)),
+        plain_failure=_without_old_terms(failure) if failure != cause else "",
         outlook=outlook[0] if outlook else "",
     )
 
@@ -251,4 +279,4 @@ def with_facts_of_text(finding: Finding) -> Finding:
 def _without_old_terms(text: str) -> str:
     for term, words in _OLD_TERMS:
         text = re.sub(term, words, text)
-    return text
+    return _in_present_words(text)

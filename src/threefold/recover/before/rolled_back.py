@@ -51,4 +51,4 @@ async def _trusted(parts: Components, *, is_latest: bool) -> tuple[Components, l
 
 def _doubt(reason: str) -> Doubt:
     """Return the note that the last commits may be missing."""
-    return Doubt(f"the last commits may be missing: {reason}").because(reason)
+    return Doubt(f"the last saves may be missing: {reason}").because(reason)

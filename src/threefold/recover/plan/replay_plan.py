@@ -198,7 +198,7 @@ def checked_end(plan: ReplayPlan, newest: datetime | None, complete_until: datet
         return plan
     if plan.target.at <= complete_until:
         return replace(plan, idle=True)
-    last = f"its last commit was at {iso(newest)}" if newest else f"it has no commit after {iso(plan.snapshot.stopped)}"
+    last = f"its last save was at {iso(newest)}" if newest else f"it has no save after {iso(plan.snapshot.stopped)}"
     raise BadInput(
         f"the log does not reach {iso(plan.target.at)}: {last}", hint="`--to latest` recovers everything in the log"
     )

@@ -48,7 +48,7 @@ class HistoryFacts:
         changes = f"{size(self.log_bytes)} of log"
         if self.commits is not None and (self.commits or self.exact):
             bound = "" if self.exact else "at least "
-            changes = f"{bound}{plural(self.commits, 'commit')} that history {self.compared_with} lacks"
+            changes = f"{bound}{plural(self.commits, 'save')} that history {self.compared_with} lacks"
         if self.unprotected_until is not None:
             changes = (
                 f"its server went on unprotected (last seen at {_second(self.unprotected_until)} UTC), and keeps that "

@@ -70,7 +70,7 @@ async def _upgraded_period(extent: Extent, declared: Declared, last: datetime | 
                     f"PostgreSQL on {period.host} was upgraded, and work went on in the new cluster since "
                     f"{period.moment}, before it was accepted"
                 )
-                return Doubt(f"commits may be missing: {reason}").because(reason)
+                return Doubt(f"saves may be missing: {reason}").because(reason)
     return ""
 
 
@@ -88,12 +88,12 @@ async def limit_doubt(extent: Extent, last: datetime | None, leader: LeaderRepor
     after = _last_stored(last, extent.end)
     if declared.limited:
         return InResult(
-            f"commits after {after} may be missing: [system] max_wait lets work go on without the stores, and they "
+            f"saves after {after} may be missing: [system] max_wait lets work go on without the stores, and they "
             "cannot show whether it did"
         )
     if declared.complete:
         return ""
-    doubt = Doubt(f"unknown whether a guard confirmed commits after {after}: too few stores answer")
+    doubt = Doubt(f"unknown whether a guard confirmed saves after {after}: too few stores answer")
     return doubt.because("too few stores answer to show whether work went on without them")
 
 
@@ -114,13 +114,13 @@ def lost_period(extent: LogExtent, declared: Declared, stop: StopPoint, at: date
         if declared.had_guard:
             reason = "[system] max_wait let its work go on without the stores, and they cannot show whether it did"
         elif recovery and recovery.confirmed_early:
-            reason = "its commits did not wait for the stores, or its protection was stopped"
+            reason = "its saves did not wait for the stores, or its protection was stopped"
         elif not declared.complete:
             reason = "too few stores answer to show whether its work went on without them"
         else:
             continue
         return Doubt(
-            f"commits after {_last_stored(stop.last_commit, switch.at)} may be missing at this moment: the log of the "
+            f"saves after {_last_stored(stop.last_commit, switch.at)} may be missing at this moment: the log of the "
             f"server of that time ends there, and {reason}"
         ).because(f"the log of the server of that time ends there, and {reason}")
     return ""

@@ -158,7 +158,7 @@ class PointSearch:
         target = within_fork(fork, self.target)
         if target != self.target:
             reason = f"host {fork.host} went on as an unprotected copy"
-            self.progress.note(Doubt(f"commits after {iso(fork.parted_at)} may be missing: {reason}").because(reason))
+            self.progress.note(Doubt(f"saves after {iso(fork.parted_at)} may be missing: {reason}").because(reason))
         self.target = target
 
     async def _enter(self, history: HistoryChoice, newest: OpenLog) -> tuple[Sequence[Summary], OpenLog]:

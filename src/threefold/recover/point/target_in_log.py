@@ -119,7 +119,7 @@ async def newest_commit_in(log: OpenLog, first: Lsn, last: Lsn, segment_size: in
     size = _FIRST_READ_BYTES
     while end > first:
         if last - end > _MAX_READ_BYTES:
-            raise Unavailable("the last commit is too far from the log's end")
+            raise Unavailable("the last save is too far from the log's end")
         start = Lsn(max(first, (end - 1) // size * size))
         until = Lsn(min(last, end + _FIRST_READ_BYTES))  # a record may begin in one window and end in the next
         data = b"".join([part async for _, _, part in log.read(start, until)])

@@ -54,7 +54,7 @@ def verdict_of(
         last = plan.target.at
     warnings = []
     if reasons:
-        warnings.append(f"commits after {_shown(last)} may be missing: {'; '.join(reasons)}")
+        warnings.append(f"saves after {_shown(last)} may be missing: {'; '.join(reasons)}")
     warnings += dict.fromkeys(each for each in notes if isinstance(each, FilesDoubt))
     if warnings:
         return Verdict(_shown(last), f"{'. Also, '.join(warnings)}.", is_warning=True)
@@ -63,12 +63,12 @@ def verdict_of(
     if not isinstance(plan.target, Latest):
         return Verdict(_shown(last))
     if report is None or not wants_newest:
-        return Verdict(_shown(last), f"The stores cannot show whether commits after {_shown(last)} are missing.")
+        return Verdict(_shown(last), f"The stores cannot show whether saves after {_shown(last)} are missing.")
     if report.wal_end and report.wal_end[1] <= plan.end and not report.follows_source:
         last = max(last, report.wal_end[0])  # the server was idle after its last commit
     moment = _shown(last)
     if plan.history:
-        return Verdict(moment, f"The commits that only another history has are left out. {_if_worked_on(moment)}")
+        return Verdict(moment, f"The saves that only another history has are left out. {_if_worked_on(moment)}")
     return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy))
 
 
@@ -106,7 +106,7 @@ def _without_known_loss(report: LeaderReport, moment: str, *, has_limit: bool, i
         condition = "the old server worked on after Threefold had stopped, for example after pg_upgrade"
     elif always_waited:
         return (
-            "Commits waited for the stores, so none is lost, unless the old server ran during this recovery, or "
+            "Saves waited for the stores, so none is lost, unless the old server ran during this recovery, or "
             "that wait was switched off."
         )
     elif has_limit or report.may_spool:
@@ -114,12 +114,12 @@ def _without_known_loss(report: LeaderReport, moment: str, *, has_limit: bool, i
         condition = f"the old server worked on without the stores, which {setting} allows, or during this recovery"
     else:
         condition = "they did not wait for the stores, or the old server ran during this recovery"
-    return f"The stores show no loss. Commits after {moment} are missing only if {condition}."
+    return f"The stores show no loss. Saves after {moment} are missing only if {condition}."
 
 
 def _if_worked_on(moment: str) -> str:
     """Return the statement that holds whatever has become of the old server."""
-    return f"If the original has commits after {moment}, they are missing here."
+    return f"If the original has saves after {moment}, they are missing here."
 
 
 def _shown(moment: datetime) -> str:

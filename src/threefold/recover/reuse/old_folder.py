@@ -262,11 +262,11 @@ async def check_last_commit(into: Path, search: PointSearch, log: OpenLog, *, ac
     if mark and mark.at:
         problem = f"cannot find the last commit of {into}, from {iso(mark.at)}, in the log that can be recovered"
     else:
-        problem = f"the WAL of {into} does not show that the stores have all of its commits"
+        problem = f"the WAL of {into} does not show that the stores have all of its saves"
     if not accept_loss:
         raise Refused(
             problem,
-            hint="recover into a new folder, or add --accept-loss to destroy such commits; nothing was changed",
+            hint="recover into a new folder, or add --accept-loss to destroy such saves; nothing was changed",
         )
     search.progress.note(f"{problem}; --accept-loss was given")
 

@@ -200,7 +200,7 @@ class OutboundConnections:
         if production:
             return cls(progress, Decision(isolated=False, reason="--production was given", by_option=True))
         if pinned:
-            return cls(progress, Decision(isolated=True, reason="a pin lacks all later commits"))
+            return cls(progress, Decision(isolated=True, reason="a pin lacks all later saves"))
         deciding = asyncio.create_task(decide(protected, clock)) if protected else None
         return cls(progress, _deciding=deciding, _protected=protected)
 

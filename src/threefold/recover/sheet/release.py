@@ -30,7 +30,7 @@ def release_steps(settings: Settings, facts: ServerFacts) -> tuple[SheetStep, ..
     manager = facts.manager
     others = other_standbys(facts)
     where = f"In {manager.tool}" if manager else f"On the database's machine, in `{_psql(settings, facts)}`"
-    text = f"{where}, end the wait. New commits are then unprotected."
+    text = f"{where}, end the wait. New saves are then unprotected."
     if others and manager is None:
         text += f" They still wait for {', '.join(others)}."
     if manager and manager.tool is Tool.PATRONI:

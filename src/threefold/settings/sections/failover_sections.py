@@ -52,11 +52,11 @@ class FailoverSection(Section):
     without_quorum: Literal["block", "spool"] = Field(
         default="block",
         description="While fewer than two stores answer, `block` lets commits wait. `spool` confirms them once they "
-        "are on the DRaaS server's disk, and a disaster in that time loses them.",
+        "are on the protection service's disk, and a disaster in that time loses them.",
     )
     spool_dir: Path = Field(
         default=Path(local_files.SPOOL),
-        description="The spool's folder. It has to be on a disk that outlives the DRaaS server.",
+        description="The spool's folder. It has to be on a disk that outlives the protection service.",
     )
     spool_max_mib: int = Field(
         default=4096, ge=16, description="The maximum size of the spool, in MiB. When it is full, commits wait."

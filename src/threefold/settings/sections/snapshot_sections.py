@@ -104,8 +104,8 @@ class SnapshotSection(Section):
     )
     max_replay: _ReplayLimit = Field(
         default=timedelta(minutes=5),
-        description="The DRaaS server [takes a snapshot](docs/reference/recovery-time.md) when the log since the last "
-        "one would take longer to replay: at least 1s, or `off`.",
+        description="The protection service [takes a snapshot](docs/reference/recovery-time.md) when the log since "
+        "the last one would take longer to replay: at least 1s, or `off`.",
     )
 
     @property

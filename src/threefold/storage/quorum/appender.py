@@ -335,7 +335,7 @@ class Appender:
         if ours:
             self._stored(store, queue, item)
         else:
-            self.fenced = f"{item.key} on {store} was written by another Threefold service"
+            self.fenced = f"{item.key} on {store} was written by another protection service"
 
     def _note_foreign_copy(self, store: str, queue: SendQueue, item: QueuedObject, foreign: UnknownMasterKey) -> None:
         """Record that a store has an object of an unknown master key in the place of ``item``.

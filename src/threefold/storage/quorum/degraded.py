@@ -63,7 +63,7 @@ class Declaration:
         """Word the warning for a guard's period, or for a spool."""
         if self.name.startswith(PERIODS):
             return Doubt(
-                f"commits that returned since {self.moment} may be missing, or lack their files: the guard on "
+                f"saves that returned since {self.moment} may be missing, or lack their files: the guard on "
                 f"{self.host} let work go on unprotected from {self.start}, and the stores have not caught up"
             ).because(
                 f"work on {self.host} went on unprotected since {self.moment}, and its rows can also lack their files"
@@ -71,7 +71,7 @@ class Declaration:
         return Doubt(
             f"changes from {self.start} on may be missing: fewer than two stores answered at {self.at}, and the "
             f"changes confirmed since then are on the disk of {self.host}"
-        ).because(f"the stores were away at {self.moment}, so later commits are on the disk of {self.host}")
+        ).because(f"the stores were away at {self.moment}, so later saves are on the disk of {self.host}")
 
     @property
     def moment(self) -> str:

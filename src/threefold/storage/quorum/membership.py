@@ -115,12 +115,12 @@ class ConfiguredStores:
             raise Refused(
                 f"{now.leaving} {verb} by {now.joining}, which is not in these settings",
                 hint=f"nothing was changed; in this machine's settings, replace the [[store]] section of {now.leaving} "
-                f"by that of {now.joining} (copy it from the DRaaS server's settings)",
+                f"by that of {now.joining} (copy it from the protection service's settings)",
             )
         raise Refused(
             f"{', '.join(unknown)} of the log's stores ({', '.join(now.stores)}) "
             f"{'is' if len(unknown) == 1 else 'are'} not in these settings",
-            hint="nothing was changed; copy the [[store]] sections from the DRaaS server's settings",
+            hint="nothing was changed; copy the [[store]] sections from the protection service's settings",
         )
 
     def _drops(self, store: str) -> bool:

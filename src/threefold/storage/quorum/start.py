@@ -132,10 +132,10 @@ def start(scope: Scope, epoch: int, begin: EpochOpening) -> Procedure[LogObject]
         try:
             yield from put(scope, view, ours.body, lacking, wait_for_all=retry)
         except Refused:
-            raise Fenced(f"another Threefold service started epoch {epoch}") from None
+            raise Fenced(f"another protection service started epoch {epoch}") from None
         has_other_entry = view.entry is not None and view.entry.digest != ours.digest
         if view.seals or has_other_entry:
-            raise Fenced(f"epoch {epoch} was ended by another Threefold service before it started")
+            raise Fenced(f"epoch {epoch} was ended by another protection service before it started")
         retry = True
         if len(view.copies) < QUORUM:
             yield Pause(RETRY_PAUSE_S)

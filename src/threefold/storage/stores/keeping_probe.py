@@ -51,7 +51,7 @@ _SETTINGS: Final = {
     "acl": "change the bucket's ACL",
 }
 _REFUSALS: Final = frozenset({"AccessDenied", "AccessControlListNotSupported", "MethodNotAllowed", "NotImplemented"})
-_NO_VERSIONS: Final = "has no versions, so this site's key can delete its copies; [locks] misses the newest commits"
+_NO_VERSIONS: Final = "has no versions, so this site's key can delete its copies; [locks] misses the newest saves"
 
 
 async def keeping_of(config: StoreConfig, clock: Clock) -> Keeping:

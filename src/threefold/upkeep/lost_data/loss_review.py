@@ -42,7 +42,7 @@ from threefold.storage.vault.revisions import original
 
 _LOG_GAP: Final = "the stores have lost a part of the log after it"
 _LOG_REMEDY: Final = (
-    "keep the DRaaS server running: it takes a new snapshot. If this stays, try `threefold store unhide`, "
+    "keep the protection service running: it takes a new snapshot. If this stays, try `threefold store unhide`, "
     f"or begin a new log: {NEW_LOG_PAGE}"
 )
 

@@ -17,8 +17,8 @@ from threefold.upkeep.prune.sparse import MIB, Thresholds
 
 _NO_RESERVE_HINT: Final = (
     "prune deletes only what it has announced on two stores. Give them a few MB: raise the quota, free room on the "
-    "disk, or have a store that keeps deleted objects remove its oldest (docs/howto/prune-old-snapshots.md#full-stores). Then "
-    "run it again. Delete no objects by hand"
+    "disk, or have a store that keeps deleted objects remove its oldest "
+    "(docs/howto/prune-old-snapshots.md#full-stores). Then run it again. Delete no objects by hand"
 )
 
 

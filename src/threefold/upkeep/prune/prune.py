@@ -99,8 +99,8 @@ class PruneReport:
             self.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
         if seen.verdict.held_by_epoch:
             self.notes.append(
-                f"{words.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
-                "before them: a prune can delete them after the next epoch has begun"
+                f"{words.size(seen.verdict.held_by_epoch)} of log are kept because the protection service's epoch "
+                "began before them: a prune can delete them after the next epoch has begun"
             )
         self.notes += [
             f"{name} does not list all objects ({why}): nothing is deleted there" for name, why in seen.away.items()

@@ -175,7 +175,7 @@ async def until_recoverable(vault: Vault, system: int, part: int, progress: Prog
     Raises Unavailable if no leader reports that system for a minute.
     """
     clock = vault.clock
-    progress.step("upgrade-log", "waiting for the DRaaS server to continue the log", unit="objects")
+    progress.step("upgrade-log", "waiting for the protection service to continue the log", unit="objects")
     beat, since = None, clock.monotonic()
     while True:
         leader = await read_leader(vault.stores, vault.keyring)
@@ -183,14 +183,14 @@ async def until_recoverable(vault: Vault, system: int, part: int, progress: Prog
             if not leader.snapshot_pending and await _has_snapshot(vault, leader.part):
                 return
             if beat is None:
-                text = "waiting for the first snapshot; the DRaaS server logs any error"
+                text = "waiting for the first snapshot; the protection service logs any error"
                 progress.step("upgrade-snapshot", text, unit="objects")
             if sequence(leader) != beat and leader.state == "streaming":
                 since = clock.monotonic()
             beat = sequence(leader)
         if clock.monotonic() - since > _LEADER_TIMEOUT_S:
             raise Unavailable(
-                "the new cluster is accepted, but no DRaaS server protects it",
+                "the new cluster is accepted, but no protection service protects it",
                 hint="start `threefold protect` or see its log, then run this command again",
             )
         await clock.sleep(_POLL_S)

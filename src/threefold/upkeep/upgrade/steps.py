@@ -15,7 +15,7 @@ from threefold.upkeep.upgrade.upgrade_rules import RunningCluster, Situation, St
 
 # Any order is safe. In this one, readers come before the leader, and commits wait only at the end.
 _ORDER: Final = {"sentinel": 1, "standby": 2, "files": 3, "protect": 4}
-_WAITS: Final = {"protect": " Commits wait while the leader restarts.", "files": " Commits may wait for its scan."}
+_WAITS: Final = {"protect": " Saves wait while the leader restarts.", "files": " Saves may wait for its scan."}
 # A new cluster starts with the defaults of these.
 KEPT_SETTINGS: Final = ("synchronous_standby_names", "synchronous_commit", "max_slot_wal_keep_size")
 _CHECKSUMS_BY_DEFAULT: Final = 18
@@ -161,7 +161,7 @@ def _major_steps(seen: Situation, major: int) -> Iterator[UpgradeStep]:
     where = f", in the configuration of {primary.manager.tool}" if primary and primary.manager else ""
     yield UpgradeStep(
         f"Give it the old cluster's pg_hba.conf and settings{where}. pg_upgrade copies neither, and without "
-        "synchronous_standby_names commits do not wait for the stores.",
+        "synchronous_standby_names saves do not wait for the stores.",
         settings=tuple(_setting(name, primary.settings[name]) for name in KEPT_SETTINGS) if primary else (),
     )
     if seen.stage is Stage.IDLE:

@@ -244,7 +244,7 @@ def _require_protection(seen: Situation) -> None:
             hint="set data_dir to the primary's folder, and restart the site's agent",
         )
     if not primary.streams:
-        raise Unavailable("no DRaaS server streams from the primary", hint="threefold protect")
+        raise Unavailable("no protection service streams from the primary", hint="threefold protect")
     for problem in primary.lasting_exceptions:
         raise Refused(problem.text, hint=Remedy(problem.remedy, " If that is intended, add --force"))
     if seen.alarmed_agents:

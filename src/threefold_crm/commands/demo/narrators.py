@@ -37,7 +37,7 @@ from threefold_crm.demo.world import PRIMARY, World
 
 _WIDTH = 100
 _BARS = " ▁▂▃▄▅▆▇█"
-_NAMES = {PRIMARY: "PostgreSQL", ProcessRole.PROTECT: "DRaaS server"}
+_NAMES = {PRIMARY: "PostgreSQL", ProcessRole.PROTECT: "protection service"}
 _ORDER = (PRIMARY, ProcessRole.PROTECT, "S1", "S2", "S3")
 _STATE_TEXTS = {
     "running": "[green]● running[/]",

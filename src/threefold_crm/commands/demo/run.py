@@ -86,7 +86,7 @@ async def _demo(given: DemoOptions) -> None:
     else:
         given.output.result(outcome.facts(), outcome_table(outcome), closing)
     if not outcome.exact:
-        raise Damaged("the recovered database does not match the confirmed changes", hint=_REPORT_HINT)
+        raise Damaged("the recovered database does not match what was saved", hint=_REPORT_HINT)
 
 
 async def _failover(given: DemoOptions) -> None:

@@ -209,7 +209,7 @@ async def test_a_new_folder_without_locks_looks_for_hidden_objects(tmp_path: Pat
     settings, _ = _folder(tmp_path, _reading())
     given: Any = SimpleNamespace(settings=settings, config=tmp_path / "dr/threefold.toml", output=Mock())
     await hidden_objects.watching_for_an_attack(AsyncMock(), given)
-    assert "the last commits can be missing" in given.output.warn.call_args.args[0]
+    assert "the last saves can be missing" in given.output.warn.call_args.args[0]
 
 
 @pytest.mark.parametrize(("listen", "host"), [("*", "127.0.0.1"), ("10.0.0.5", "10.0.0.5"), ("", "/run/pg")])

@@ -64,7 +64,7 @@ def _refusal(settings: Settings, status: ProtectionStatus | None) -> Refused | N
         return Refused("the protection works, and users can save", hint=_SEE_OVERVIEW)
     grave = {each.id for each in status.assessment.reasons if each.severity is not Severity.WARNING}
     if grave and grave <= {each.id for each in status.acceptable}:
-        return Refused("users can save: the present fault makes no commit wait", hint=_SEE_OVERVIEW)
+        return Refused("users can save: the present fault makes no save wait", hint=_SEE_OVERVIEW)
     return None
 
 

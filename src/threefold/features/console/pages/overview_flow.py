@@ -133,7 +133,7 @@ def _primary(status: ProtectionStatus, title: str, inflow: FlowState) -> Node:
 
 
 def _leader(status: ProtectionStatus) -> Node:
-    seen, title = status.leader_seen, "DRaaS server"
+    seen, title = status.leader_seen, "Protection service"
     host = f"on {status.leader.host}" if status.leader else ""
     if status.is_starting and not (seen and seen.lives):
         return Node("server", title, Tone.BAD, "starting", "", FlowState.STOPS)

@@ -95,7 +95,9 @@ def recovery_time(
     if not isinstance(snapshots, Snapshots):
         return UNKNOWN
     if (outlook := outlook_by_leader(status, snapshots.summaries, max_replay_s)) is None:
-        return OverviewFact("unknown", Tone.UNKNOWN, "an estimate needs a snapshot and a report of the DRaaS server")
+        return OverviewFact(
+            "unknown", Tone.UNKNOWN, "an estimate needs a snapshot and a report of the protection service"
+        )
     note = " ".join(filter(None, [long_log(outlook), "From the stores:", *basis(outlook)])).removesuffix(".")
     return OverviewFact(about(outlook.seconds.total), Tone.WARNING if outlook.log_too_long else Tone.GOOD, note)
 
@@ -152,7 +154,7 @@ def charts_of(history: WaitHistory, now: float) -> tuple[Chart, ...]:
         return Chart(title, meaning, summary, duration(steps * STEP_S), steps, bars, gaps)
 
     return (
-        chart("Wait of a save", "Mean time until two stores have a change", waits, _MIN_WAIT_SCALE_S, "no commits"),
+        chart("Wait of a save", "Mean time until two stores have a change", waits, _MIN_WAIT_SCALE_S, "no saves"),
         chart("Lag", "Age of the oldest change that is not on two stores", lags, _MIN_LAG_SCALE_S, ""),
     )
 

@@ -174,7 +174,7 @@ def _recovery(result: DrillResult) -> Iterator[Block]:
         ("Snapshot", f"{point.snapshot}, {moment(point.snapshot_at)}"),
         ("Confirmed up to", point.confirmed_end),
         ("Replayed to", f"{point.replayed_to} ({size(point.replayed_bytes)} of WAL)"),
-        ("Last replayed commit", moment(point.last_commit_at) or "none after the snapshot"),
+        ("Last replayed save", moment(point.last_commit_at) or "none after the snapshot"),
         ("Replayed writes", number(point.replayed_count)),
         ("Lost writes", number(point.lost_count)),
         ("Lost period", seconds(point.lost_seconds)),
@@ -205,7 +205,7 @@ def _writes(title: str, writes: Sequence[Write], count: int | None) -> Iterator[
     if writes:
         yield Subheading(f"{title}: the newest {len(writes)} of {count:,}" if count and count > len(writes) else title)
         rows = [(moment(each.at), each.position) for each in writes]
-        yield from _table(("Committed", "Position in the log"), rows)
+        yield from _table(("Saved", "Position in the log"), rows)
 
 
 def _integrity(result: DrillResult) -> Iterator[Block]:

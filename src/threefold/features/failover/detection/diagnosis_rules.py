@@ -113,7 +113,7 @@ def _no_quorum(observation: Observation, timeouts: FailoverTimeouts) -> RuleResu
     missed = any(_misses_quorum(view, observation) for view in observation.others)
     if missed or (observation.own is not None and observation.own.alive):
         why = "other monitors miss them too" if missed else "the primary answers, so the network of this agent works"
-        sentence = f"{names(silent)} do not answer: fewer than two stores are left, and commits wait; {why}"
+        sentence = f"{names(silent)} do not answer: fewer than two stores are left, and saves wait; {why}"
         return RuleResult(DiagnosisKind.STORE_FAILURE, "no quorum", sentence)
     sentence = f"this agent is cut off: {names(silent)} do not answer, so its view of the primary proves nothing"
     return RuleResult(DiagnosisKind.CUT_OFF, "cut off", sentence)
@@ -167,7 +167,7 @@ def _postgres_answers(observation: Observation, timeouts: FailoverTimeouts) -> R
         )
         return RuleResult(DiagnosisKind.STORE_FAILURE, f"stores {observation.silent_stores}", sentence)
     if observation.draas.seen is ProbeResult.SILENT or stuck is not None:
-        sentence = f"the primary at {site} works, but is not protected: its commits may wait for the log"
+        sentence = f"the primary at {site} works, but is not protected: its saves may wait for the log"
         return RuleResult(disrupted, "unprotected", sentence)
     if seen.condition is ServerCondition.FULL:
         sentence = f"the primary at {site} is alive, but has no connection left"

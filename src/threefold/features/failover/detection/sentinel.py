@@ -48,7 +48,7 @@ def changes(report: MonitorReport, reported: dict[str, str]) -> Iterator[tuple[s
     """
     seen = {f"PostgreSQL at {site}": _of_primary(primary) for site, primary in report.sites.items()}
     seen |= {f"store {name}": _of_store(word) for name, word in report.stores.items()}
-    seen["the DRaaS server"] = _of_draas(report.draas.seen, report.draas.state)
+    seen["the protection service"] = _of_draas(report.draas.seen, report.draas.state)
     for what, (text, well) in seen.items():
         if text and text != reported.get(what):
             reported[what] = text

@@ -209,7 +209,7 @@ class SiteDetector:
         if (seen.epoch, seen.beat) > (known.epoch, known.beat):
             if known.epoch:
                 self._leader.changed_at = at
-            stream = self._streams.setdefault("the DRaaS server", _Stream(seen.received))
+            stream = self._streams.setdefault("the protection service", _Stream(seen.received))
             # The first position of a new epoch comes from the log and does not prove a live primary.
             if seen.epoch == known.epoch and seen.received > stream.position:
                 stream.advanced_at = at

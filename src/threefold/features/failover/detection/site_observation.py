@@ -267,7 +267,7 @@ def _draas(observation: Observation) -> str:
         ProbeResult.SILENT: "is silent",
         ProbeResult.REFUSED: "was stopped",
     }
-    return f"the DRaaS server {states.get(observation.draas.seen, 'has an unknown state')}{changed}"
+    return f"the protection service {states.get(observation.draas.seen, 'has an unknown state')}{changed}"
 
 
 def _stores(observation: Observation) -> str:

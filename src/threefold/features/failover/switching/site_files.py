@@ -322,6 +322,6 @@ async def confirming_agents(
         if waited > _QUIET_S:
             program = files.agents.programs.get(missing[0])
             hint = f"see its log: {program.log}" if program else "start `threefold files run` on the files' host"
-            effect = "commits wait for the files agent" if missing[0] in required else "no answer from the files agent"
+            effect = "saves wait for the files agent" if missing[0] in required else "no answer from the files agent"
             held_up(f"{effect} {missing[0]}", hint)
         await clock.sleep(_POLL_S)

@@ -447,11 +447,12 @@ async def _streaming(deps: SwitchDeps, switch: Switch) -> int:
             await request_wake_up(deps.stores, deps.keyring, deps.clock, leader)
         if deps.by_agent and not logged and deps.clock.monotonic() - began > READ_TIMEOUT_S:
             logged = True
-            deps.report("no DRaaS server protects this site yet: start `threefold protect`", level="error")
+            deps.report("no protection service protects this site yet: start `threefold protect`", level="error")
         if deps.clock.monotonic() - began > _LEADER_START_S:
-            effect = ", so its commits wait" if deps.strict else ""
+            effect = ", so its saves wait" if deps.strict else ""
             deps.held_up(
-                f"no DRaaS server protects the new primary yet{effect}", "start `threefold protect`, or see its log"
+                f"no protection service protects the new primary yet{effect}",
+                "start `threefold protect`, or see its log",
             )
         await deps.clock.sleep(_POLL_S)
         with suppress(Unavailable):

@@ -128,12 +128,12 @@ class SwitchRequest:
         if self.periods:
             return self.periods[0]
         if guard_stands_in(problems):
-            return "commits that the stores lack would be lost: work goes on unprotected"
+            return "saves that the stores lack would be lost: work goes on unprotected"
         if not self.limited or (self.stops_source and leader is not None and leader.state == "streaming"):
             return ""
         contact = f", about {self.leader.at[:19].replace('T', ' ')} UTC," if self.leader else ""
         why = f"[system] max_wait lets {self.active.site} work on without the stores"
-        return f"commits after the log's end{contact} may be lost: {why}"
+        return f"saves after the log's end{contact} may be lost: {why}"
 
     @property
     def copies(self) -> list[dict[str, Any]]:
@@ -268,7 +268,7 @@ def health_evidence(request: SwitchRequest) -> str:
     """Return the sentence that tells the operator why the active site looks healthy."""
     if request.target is not None and request.target.sentence:
         return request.target.sentence
-    return "a DRaaS server receives its changes"
+    return "a protection service receives its changes"
 
 
 def order_facts(request: SwitchRequest) -> dict[str, Any]:
@@ -331,7 +331,7 @@ def _steps(request: SwitchRequest) -> list[str]:
     return [
         f"order switch {request.active.switch_number + 1} to {request.to}",
         *[f"the agent at {request.active.site} shuts its PostgreSQL down cleanly"] * request.stops_source,
-        "fence the log: the current DRaaS server can confirm no further commits",
+        "fence the log: the current protection service can confirm no further saves",
         f"replay the log to its end at {request.to}" if request.target else f"restore the database at {request.to}",
         *(f"complete the files {each['name']} in {each['path']}" for each in request.copies),
         "promote it" if not request.copies else "promote the database, and start the files agent",
@@ -348,14 +348,14 @@ def _loss(request: SwitchRequest) -> str:
     if request.at_risk:
         return request.at_risk
     if leader is None:
-        return "unknown: no DRaaS server has reported"
+        return "unknown: no protection service has reported"
     if request.stops_source and leader.state == "streaming" and not request.leader_silent:
         return nothing
     problems = leader.commits.problems if leader.commits else ()
     if early := next((each for each in problems if effect_of(each) is Effect.UNCONFIRMED), None):
-        return f"confirmed changes that the stores lack, because {early.text}"
+        return f"saves that the stores lack, because {early.text}"
     if leader.spool_bytes:
-        return f"up to {size(leader.spool_bytes)} of confirmed changes, which are only in the spool on {leader.host}"
+        return f"up to {size(leader.spool_bytes)} of saves, which are only in the spool on {leader.host}"
     if leader.durability == "async":
         return f"{nothing}, except the last changes (max_lag at most), which durability = async confirms early"
     return nothing

@@ -15,7 +15,7 @@ QUIET_S: Final = 5.0  # most steps take less, and need no explanation
 STEP_TEXTS: Final = {
     StepKind.ORDERED: "ordered",
     StepKind.STOPPED: "the old site's PostgreSQL was shut down",
-    StepKind.FENCED: "fenced: the old leader cannot confirm commits, and the end of the log is fixed",
+    StepKind.FENCED: "fenced: the old leader cannot confirm saves, and the end of the log is fixed",
     StepKind.PROMOTING: "the standby has the complete log, and is being promoted",
     StepKind.SERVING: "the new site accepts writes",
     StepKind.PROTECTED: "protected again: a new epoch, a new snapshot",
@@ -77,13 +77,13 @@ def warnings_before(request: SwitchRequest, *, strict: bool) -> Iterator[str]:
             yield f"at {request.to}, {fault}"
     if request.leader is None or request.leader_silent:
         effect = "wait" if strict else "do not reach the stores"
-        yield f"no DRaaS server reports. Commits at {request.to} {effect} until `threefold protect` runs"
+        yield f"no protection service reports. Saves at {request.to} {effect} until `threefold protect` runs"
 
 
 def unfinished_text(switch: Switch) -> str:
     """Return the warning for a switch whose command has failed before the promotion."""
     return (
-        f"switch {switch.number} is not finished, and commits at {switch.source} may wait for it. Repeat the "
+        f"switch {switch.number} is not finished, and saves at {switch.source} may wait for it. Repeat the "
         "command to continue, or cancel with: threefold failover --abandon"
     )
 
@@ -110,6 +110,6 @@ def files_text(files: Mapping[str, Any]) -> str:
 def absent_agent_text(name: str) -> str:
     """Return the warning that the new primary's commits do not wait for the files agent ``name``."""
     return (
-        f"Commits do not wait for the files agent {name}: it has not confirmed. When it runs, `threefold check` shows "
+        f"Saves do not wait for the files agent {name}: it has not confirmed. When it runs, `threefold check` shows "
         "how to add it."
     )

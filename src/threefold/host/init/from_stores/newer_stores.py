@@ -90,7 +90,7 @@ async def with_asked_key(newer: NewerStore, system: str, scratch: Path, dialogue
     """Offer a new store to the person at the terminal, and return it with a key that works; or None."""
     if not dialogue.interactive:
         return None
-    dialogue.say(f"Only one store was read, and it may lack the last commits. But {newer.news}.")
+    dialogue.say(f"Only one store was read, and it may lack the last saves. But {newer.news}.")
     for _ in range(_KEY_ATTEMPTS):
         if dialogue.ask(f"Do you have the key of {newer.store.name}? [Y/n]").lower() not in {"", "y", "yes"}:
             break

@@ -284,7 +284,7 @@ def _doubts(newest: NewestSettings, answering: Sequence[str], addresses: Mapping
         for each in newest.damaged
     ]
     if len(answering) < QUORUM:
-        doubts.append("only one store was read, so newer settings and the last commits may be on the other two")
+        doubts.append("only one store was read, so newer settings and the last saves may be on the other two")
     return doubts
 
 

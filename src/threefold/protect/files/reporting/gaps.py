@@ -215,7 +215,7 @@ class GapBook:
         yield from map(self._busy, sorted(observed.deferred))
         if observed.more_watches:
             text = (
-                "the kernel has too few inotify watches, so some folders are only scanned: commits do not wait for "
+                "the kernel has too few inotify watches, so some folders are only scanned: saves do not wait for "
                 "them, and their changes since a scan may be missing"
             )
             yield ProtectionGap(NoticeKind.UNWATCHED, "", text, observed.more_watches)
@@ -281,16 +281,16 @@ class GapBook:
     def _open(self, path: bytes, since_us: int) -> ProtectionGap:
         """Describe the gap of a file that has been written to since ``since_us``, and stays open."""
         key, name = self._key(NoticeKind.OPEN, path), shown(path)
-        text = f"{name or self._location} is written to and stays open, so commits do not wait for it"
+        text = f"{name or self._location} is written to and stays open, so saves do not wait for it"
         hint = f"{_exclude_hint(path)}; or " if path else ""
         return ProtectionGap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
 
     def _busy(self, path: bytes) -> ProtectionGap:
         """Describe the gap of a large file that changes all the time, and that commits do not wait for."""
         key, name = self._key(NoticeKind.BUSY, path), shown(path)
-        text = f"{name} is large and changes all the time, so it is stored in the background, after its commits"
+        text = f"{name} is large and changes all the time, so it is stored in the background, after its saves"
         hint = (
-            f"{_exclude_hint(path)}; if commits must wait for it, also give it a "
+            f"{_exclude_hint(path)}; if saves must wait for it, also give it a "
             f"[[files]] table of its own; or {accept_hint(key)}"
         )
         return ProtectionGap(NoticeKind.BUSY, name, text, hint, key)

@@ -19,7 +19,7 @@ _MAX_PROBLEM_LINES: Final = 20
 _EXTRA: Final = {
     Why.DELETED_SHORTLY_BEFORE: "deleted shortly before this moment, and included because rows may refer to them",
     Why.APPEARED_SHORTLY_AFTER: "written shortly after this moment, and included because rows may refer to them",
-    Why.CHANGED_AFTER_LAST_COMMIT: "overwritten after the last commit, so rows may describe the version before",
+    Why.CHANGED_AFTER_LAST_COMMIT: "overwritten after the last save, so rows may describe the version before",
     Why.DELETED: "deleted, and restored with their last content",
 }
 

@@ -23,7 +23,7 @@ MAX_NAMED: Final = 20  # pending paths, and as many others; the limit is low bec
 SPECIAL: Final = "a socket, a pipe or a device"
 WITHHELD: Final = "it has Threefold's own secrets"
 HAS_KEY: Final = "it contains the secret key of store"
-_WAITING: Final = "commits did not wait for it, because it is large or one of many"
+_WAITING: Final = "saves did not wait for it, because it is large or one of many"
 _OPEN: Final = "it was still open; an earlier state may be stored"
 
 

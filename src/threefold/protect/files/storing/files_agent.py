@@ -344,7 +344,7 @@ class Agent:
         if not each.waits or not isinstance(each.source, FolderSource):
             return each
         if kind := each.source.remote_file_system():
-            self._report(f"commits cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
+            self._report(f"saves cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
             each = replace(each, waits=False)
             self._sets = [each if other.name == each.name else other for other in self._sets]
         return each

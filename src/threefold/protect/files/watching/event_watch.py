@@ -189,7 +189,7 @@ class Watch:
         remedy = f"as root: {limit.command(needed)}, and the same value in /etc/sysctl.d"
         advice = ""
         if self.has_blind:
-            advice = f"some folders have no inotify watch, so each commit waits for a short scan of them; {remedy}"
+            advice = f"some folders have no inotify watch, so each save waits for a short scan of them; {remedy}"
         elif self._limit and not limit.suffices(needed):
             advice = f"the folders take most of the {limit.watches:,} inotify watches that are allowed; {remedy}"
         return Usage(self._needed(), bool(self._marks), advice, remedy)
