@@ -23,7 +23,7 @@ from typing import Annotated, Any, Final, Literal, TypeVar, get_args
 from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
-from pydantic import AfterValidator, AwareDatetime, BaseModel, Field, ValidationError, model_validator
+from pydantic import AfterValidator, AwareDatetime, BaseModel, Field, ValidationError, WrapValidator, model_validator
 from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, PydanticBaseSettingsSource, SettingsConfigDict
 
@@ -55,7 +55,7 @@ from threefold.settings.sections.values import (
     secret_warning,
     warn_of_secret,
 )
-from threefold.settings.sections.web_sections import ConsoleSection, PlanIfValid, PlanSection
+from threefold.settings.sections.web_sections import ConsoleSection, PlanIfValid, PlanSection, none_if_invalid
 
 _MAX_AMOUNT: Final = 10**15  # keeps every product of amounts finite
 
@@ -203,7 +203,7 @@ class SystemSection(Section):
     durability: Literal["sync", "async"] = Field(
         default="sync",
         description="`sync` confirms a commit when two of the three stores have it. `async` confirms it when the "
-        "DRaaS server has it, so a disaster can lose the changes of the last `max_lag`.",
+        "protection service has it, so a disaster can lose the changes of the last `max_lag`.",
     )
     max_lag: Duration = Field(
         default=timedelta(seconds=1),
@@ -264,7 +264,7 @@ class RecoverySection(Section):
     standby: Literal["cold", "warm"] = Field(
         default="cold",
         description="`cold` restores when needed. With `warm`, `threefold protect` starts `threefold standby`, which "
-        "keeps [a running copy](docs/explanation/failover.md).",
+        "keeps [a running copy](docs/explanation/failover.md#the-warm-standby).",
     )
     data_dir: Path | None = Field(
         default=None, description="The standby's data folder, and the default of `recover --into`."
@@ -354,6 +354,7 @@ class CrmSettings(_File):
     crm: CrmSection
     desk: DeskSection = DeskSection()
     plan: PlanIfValid = None
+    calls: Annotated[CallsSection | None, WrapValidator(none_if_invalid)] = None  # a fault must not stop the CRM
     console: ConsoleSection = ConsoleSection()
 
     def warnings(self) -> list[str]:
@@ -566,7 +567,7 @@ def _explain(path: Path, error: ValidationError) -> BadInput:
     if loc and loc[0] == "store" and problem["type"] in {"too_long", "too_short", "missing"} and len(loc) <= 2:
         return BadInput(
             f"{path}: exactly three [[store]] tables are needed",
-            hint="a commit is safe when two of three stores have it; see docs/explanation/quorum-log.md",
+            hint="a save is safe when two of three stores have it; see docs/explanation/quorum-log.md",
         )
     if problem["type"] == "missing":
         return BadInput(f"{path}: {key} is missing", hint="docs/reference/configuration.md describes every key")

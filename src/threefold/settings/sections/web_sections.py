@@ -73,7 +73,7 @@ class PlanSection(WebServer):
         return self.url() if users_are_local or not is_loopback(url.netloc) else ""
 
 
-def _none_if_invalid(value: object, validate: ValidatorFunctionWrapHandler) -> object:
+def none_if_invalid(value: object, validate: ValidatorFunctionWrapHandler) -> object:
     try:
         return validate(value)
     except ValidationError:
@@ -81,7 +81,7 @@ def _none_if_invalid(value: object, validate: ValidatorFunctionWrapHandler) -> o
 
 
 # The CRM only links to the plan's page, so a fault in [plan] must not stop it. `plan serve` reports that fault.
-PlanIfValid = Annotated[PlanSection | None, WrapValidator(_none_if_invalid)]
+PlanIfValid = Annotated[PlanSection | None, WrapValidator(none_if_invalid)]
 
 
 class ConsoleSection(WebServer):
