@@ -5,8 +5,8 @@
 described by two digests of what it does with a fixed list of words: how it sorts them, and how it changes their case
 and classifies their letters.
 
-The list is part of the stored format (docs/reference/formats.md). With another list, every stored digest would
-differ, and every recovery would rebuild its indexes.
+The list is part of the stored format (docs/reference/formats.md#sort-order). With another list, every stored digest
+would differ, and every recovery would rebuild its indexes.
 
 **Repairing.** Indexes depend on a collation, and so does the placement of partitions' rows. This SQL needs a superuser,
 and a server without other sessions. It runs in single-user mode, which joins the lines of a statement, so it has no

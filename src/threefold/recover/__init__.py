@@ -1,4 +1,4 @@
-"""Restores a working PostgreSQL from the snapshots and the log in the stores (docs/reference/formats.md).
+"""Restores a working PostgreSQL from the snapshots and the log in the stores (docs/reference/formats.md#snapshots).
 
 Begin with `request.py`, which says what a caller asks for and gets back. `recovery.py` carries out a request from start
 to end. It leaves the choices and the checks to `planning.py`, and the writing of the folder to `placement.py`. These

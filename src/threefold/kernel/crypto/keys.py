@@ -1,7 +1,7 @@
 """Master keys, the subkeys derived from them, and authenticated encryption. Pure.
 
 One 32-byte master key is in force at a time. A *keyring* contains it and all earlier ones, oldest first, so that older
-objects stay readable without being encrypted again (DECISIONS.md). HKDF-SHA256 (RFC 5869) derives a subkey for
+objects stay readable without being encrypted again (DECISIONS.md#keys). HKDF-SHA256 (RFC 5869) derives a subkey for
 each purpose, so a nonce has to be unique only within its purpose. AES-256-GCM (NIST SP 800-38D) detects every change of
 an object (invariant 6) and hides its contents from the storage provider (invariant 8).
 

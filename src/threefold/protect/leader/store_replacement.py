@@ -1,6 +1,6 @@
 """Replaces a store: fills the new one, and changes the membership with two epochs.
 
-The order of the steps is the safety argument (DECISIONS.md):
+The order of the steps is the safety argument (DECISIONS.md#replacing-a-store):
 
 1. While the old three stores still vote, most of the data is copied and then read back. Data that this pass misses does
    no harm.

@@ -1,4 +1,4 @@
-"""The application's files in the stores: versions, their journal and manifests (docs/reference/formats.md).
+"""The application's files in the stores: versions, their journal and manifests (docs/reference/formats.md#files).
 
 A *set* is a protected folder, file or bucket. The files agent (protect/files/storing/files_agent.py) stores a *version*
 of a path whenever it changes, in an *entry* of the set's *journal*. Each start of an agent is a *run* of that journal.

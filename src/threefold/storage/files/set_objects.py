@@ -1,4 +1,4 @@
-"""Entries, seals, manifests and claims of a set (docs/reference/formats.md). Pure.
+"""Entries, seals, manifests and claims of a set (docs/reference/formats.md#files). Pure.
 
      0   4  magic ``3FF1``
      4   4  size of the header

@@ -1,7 +1,7 @@
 """Small requests to S3 over direct connections: the creates that commits wait for, and the polling of an idle system.
 
 s3_bulk.py sends large creates, and obstore the other requests. For a few kB, obstore's thread switches and its
-connection pool take longer than the request itself (DECISIONS.md). So this module sends the request
+connection pool take longer than the request itself (DECISIONS.md#speed-of-a-commit). So this module sends the request
 itself (http_pool.py).
 """
 

@@ -1,4 +1,4 @@
-"""Snapshots: base backups, stored as encrypted, deduplicated chunks in packs (docs/reference/formats.md).
+"""Snapshots: base backups, stored as encrypted, deduplicated chunks in packs (docs/reference/formats.md#snapshots).
 
 **The format.** chunker.py cuts files into chunks and names each by its content. pack.py puts many chunks into one
 object. manifest.py defines the object that lists a snapshot's files and the location of each chunk. A manifest can also

@@ -2,7 +2,7 @@
 
 There are two kinds of rotation. A new passphrase or new shares change only how the existing master keys are opened:
 only objects under ``keys/`` change. A new master key is first *prepared* (used to decrypt, not yet to encrypt) and then
-activated. An epoch uses one key, so the new key encrypts from the next epoch on (DECISIONS.md). Each new
+activated. An epoch uses one key, so the new key encrypts from the next epoch on (DECISIONS.md#keys). Each new
 wrapped key contains all master keys.
 """
 
