@@ -14,10 +14,11 @@ import grimp
 import pytest
 
 from tests.support import ROOT
+from tests.support.docs.pages import every_page
 
 PACKAGES = ("threefold", "threefold_crm")
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+PAGES = [ROOT / page for page in every_page()]
 IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.clock")
 # Modules with I/O whose data classes and protocols pure modules import. The chain of imports ends there.
 WITH_TYPES = (
@@ -165,13 +166,15 @@ def test_the_glossary_has_the_core_terms() -> None:
         assert f"**{word}**" in glossary, word
 
 
-@pytest.mark.parametrize("record", sorted(ROOT.glob("docs/adr/0*.md")), ids=lambda record: record.stem)
-def test_every_decision_names_an_alternative(record: Path) -> None:
-    """A record has a table of its decisions, and each row says what was rejected."""
-    tables = re.findall(r"(?m)^\| decision \| rather than \|\n\|---\|---\|\n((?:\|.*\n)+)", record.read_text())
-    assert tables, "hint: add a table with the columns `decision` and `rather than`"
-    rows = "".join(tables).splitlines()
-    assert [row for row in rows if not re.fullmatch(r"\| \S[^|]* \| \S[^|]* \|", row)] == []
+def test_every_decision_names_an_alternative() -> None:
+    """Each section has a table of its decisions, and each row says what was rejected."""
+    _, *sections = (ROOT / "DECISIONS.md").read_text().split("\n## ")
+    assert sections
+    for section in sections:
+        tables = re.findall(r"(?m)^\| decision \| rather than \|\n\|---\|---\|\n((?:\|.*\n)+)", section)
+        assert tables, f"{section.splitlines()[0]}: add a table with the columns `decision` and `rather than`"
+        rows = "".join(tables).splitlines()
+        assert [row for row in rows if not re.fullmatch(r"\| \S[^|]* \| \S[^|]* \|", row)] == []
 
 
 def test_the_sources_have_no_todo_marks() -> None:

@@ -29,8 +29,9 @@ ONE_REQUIRED = {"files restore": ("--into", "--in-place")}
 
 @pytest.fixture(autouse=True)
 def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The parser looks for threefold.toml in the current folder, and for the file of `--system crm`."""
+    """The parser looks for threefold.toml in the current folder, and for the file of `--system crm` or `NAME`."""
     (tmp_path / "crm.toml").touch()
+    (tmp_path / "NAME.toml").touch()
     monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", str(tmp_path))
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("THREEFOLD_CONFIG", raising=False)

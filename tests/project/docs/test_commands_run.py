@@ -16,7 +16,6 @@ def test_each_page_is_followed() -> None:
         "system/scenarios",
         "system/patroni",
         "system/containers",
-        "service",
     )
     tests = [path for folder in folders for path in (ROOT / "tests" / folder).glob("*.py")]
     sources = "\n".join(path.read_text() for path in tests)
