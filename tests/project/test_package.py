@@ -13,8 +13,10 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from tools.manual.pages import linked
 from tools.package import stages
 from tools.package.formats import debian_version
+from tools.package.tree import add_manual
 
 from tests.support.certificates import system_environment
 from tests.support.docs.pages import commands
@@ -28,6 +30,14 @@ def test_dpkg_sorts_versions_as_their_commits() -> None:
     versions += [f"{second}+10.g00000000", "0.3.0.post20270102180334+g00000000", "0.10.0.post20270102180334+g00000000"]
     for older, newer in pairwise(map(debian_version, versions)):
         subprocess.run(["dpkg", "--compare-versions", older, "lt", newer], check=True)
+
+
+def test_each_link_of_the_installed_manual_leads_to_a_file(tmp_path: Path) -> None:
+    add_manual(tmp_path)
+    pages = {str(path.relative_to(tmp_path)): path.read_text() for path in tmp_path.rglob("*.md")}
+    targets = {target for page, text in pages.items() for target in linked(page, text)}
+    assert "tests/README.md" in targets
+    assert [target for target in targets if not (tmp_path / target).exists()] == []
 
 
 @pytest.mark.slow

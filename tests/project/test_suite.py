@@ -151,6 +151,7 @@ def test_git_gives_the_turn_and_the_changes(tmp_path: Path, monkeypatch: pytest.
         ("src/threefold_crm/api/api_router.py", {"crm/api"}),
         ("tests/features/undo/conftest.py", {"features/undo"}),
         ("docs/howto/odoo.md", {"project/docs"}),
+        ("tests/README.md", {"project/docs"}),
         ("LICENSE", set()),
     ],
 )

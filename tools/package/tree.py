@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import shutil
 import sys
@@ -27,6 +28,7 @@ _READERS_FOLDER = "threefold/postgres/wal"
 _OF_THE_MACHINE = re.compile(r"(ld-linux.*|lib(c|dl|m|pthread|resolv|rt|util|gcc_s|stdc\+\+|z))\.so\.\d")
 _SYSTEM_MODULES = ("fcntl", "mmap", "os", "resource", "select", "signal", "socket", "time")
 _LICENCE_FILE = re.compile(r"(?i)(licen[cs]e|copying|copyright|notice\b|third.party.notice)")
+_RELATIVE_LINK = re.compile(r"\]\((\.*[\w/][\w./-]*)[#)]")
 
 
 def assemble(tree: Path, version: str, cached: Stages) -> None:
@@ -38,15 +40,30 @@ def assemble(tree: Path, version: str, cached: Stages) -> None:
     modules = [*_adapt_python(tree), *_add_threefold(tree, version, cached.builder())]
     stages.compile_modules(cached.python() / "runtime/bin/python3", tree, *modules)
     _add_completions(tree)
-    shutil.copytree(ROOT / "docs", tree / "docs")
-    for name in ("README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE"):
-        shutil.copy(ROOT / name, tree)
+    add_manual(tree)
     for lock in (stages.PYTHON_LOCK, ROOT / "requirements.lock"):
         shutil.copy(lock, tree / "licenses")
     (tree / "licenses/README").write_text("\n".join(_licences(tree)))
     run("chmod", "-R", "u+w,a+rX,go-w,a-s", tree)
     _check_binaries(tree)
     _check_system_calls(tree)
+
+
+def add_manual(tree: Path) -> None:
+    """Copy the manual and every file that its links reach, at their own paths, so that the links still work."""
+    waiting = [ROOT / name for name in ("README.md", "CHANGELOG.md", "SECURITY.md", "LICENSE")]
+    waiting += (ROOT / "docs").rglob("*")
+    while waiting:
+        file = waiting.pop()
+        copy = tree / file.relative_to(ROOT)
+        if copy.exists() or not file.is_file() or "__pycache__" in file.parts:
+            continue
+
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(file, copy)
+        if file.suffix == ".md":
+            targets = _RELATIVE_LINK.findall(file.read_text())
+            waiting += [Path(os.path.normpath(file.parent / target)) for target in targets]
 
 
 def _adapt_python(tree: Path) -> list[Path]:

@@ -23,7 +23,15 @@ _MIRRORED = {"src/threefold_crm": "tests/crm", "src/threefold": "tests", "tests"
 # The folders of tests that mirror no source, and how the paths of the files that they test begin.
 _FURTHER = {
     "tests/project": (".ci/", ".github/", "Makefile", "tools/"),
-    "tests/project/docs": ("README.md", "docs/"),
+    "tests/project/architecture": ("ARCHITECTURE.md", "DECISIONS.md"),
+    "tests/project/docs": (
+        "CONTRIBUTING.md",
+        "README.md",
+        "bench/README.md",
+        "docs/",
+        "tests/README.md",
+        "tests/system/model/README.md",
+    ),
     "tests/project/invariants": ("ARCHITECTURE.md",),
     "tests/system/acceptance": ("src/threefold/cli/", "src/threefold/host/init/", "src/threefold/host/up/"),
     "tests/system/applications": ("src/threefold/protect/files/", "tests/support/applications/"),
