@@ -43,6 +43,11 @@ class _Plugin:
 
         return PRESET
 
+    async def absent_people(self, dsn: str, password: str | None) -> str:
+        from threefold_crm.emergency_desk.absent_people import read_in_words
+
+        return await read_in_words(dsn, password)
+
     def internal_tables(self) -> str:
         from threefold_crm.wiring.internal_tables import INTERNAL_TABLES
 

@@ -21,7 +21,7 @@ def test_the_checks_of_the_features_stand_between_those_of_the_core() -> None:
     names = " ".join(each.name for each in default_checks())
     assert "keys failover calls sheet" in names
     assert "scrub drill damaged-pages" in names
-    assert names.endswith("receivers desk notices")
+    assert names.endswith("receivers desk notices sign-ins")
 
 
 def test_an_addition_without_its_place_is_an_error() -> None:

@@ -42,6 +42,9 @@ class CrmPlugin(Protocol):
     def desk_preset(self) -> Preset:
         """Return the queries with which the CRM feeds an emergency desk."""
 
+    async def absent_people(self, dsn: str, password: str | None) -> str:
+        """Name the people of an emergency desk who should sign in, or return "". Raises Unavailable."""
+
     def internal_tables(self) -> str:
         """Return a query for the OIDs of the CRM's tables whose changes `threefold records` does not list."""
 

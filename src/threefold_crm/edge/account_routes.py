@@ -120,7 +120,7 @@ async def add_passkey(sent: connect_formats.NewPasskey, request: Request, sessio
     user = user_of(session)
     made = await edge.passkeys.verify_registration(sent.registration, user, await _thumbprint(request, session, edge))
     async with edge.database.write(session.actor) as tx:
-        await passkeys.keep(tx, user, made, sent.name)
+        await passkeys.keep(tx, user, session.actor.device, made, sent.name)
         await _note(tx, "passkey-added", sent.name)
         rows = await passkeys.of_user(tx.connection, user)
     return connect_formats.json_response(next(_passkey(row) for row in rows if row["id"] == made.id), 201)

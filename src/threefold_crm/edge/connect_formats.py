@@ -42,11 +42,20 @@ class Enrolment(TokenRequest):
     bearer: bool = False
 
 
-class Signin(EdgeRequestModel):
+class Credentials(EdgeRequestModel):
+    """A passkey's answer, or an e-mail address and a password."""
+
     assertion: dict[str, Any] | None = None
     email: Annotated[str, Field(max_length=320)] | None = None
     password: Secret | None = None
+
+
+class Signin(Credentials):
     bearer: bool = False
+
+
+class Reenrolment(Credentials):
+    device: Line
 
 
 class NameRequest(EdgeRequestModel):

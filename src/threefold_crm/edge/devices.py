@@ -14,7 +14,7 @@ import psycopg
 from psycopg.types.json import Jsonb
 
 from threefold.kernel.errors import NotFound
-from threefold_crm.edge import audit
+from threefold_crm.edge import audit, user_sessions
 from threefold_crm.edge.dpop import Proof
 from threefold_crm.edge.edge_errors import UnknownDevice
 from threefold_crm.model.crm_errors import Conflict, Invalid
@@ -42,7 +42,28 @@ async def enrol(tx: Tx, device: UUID, user: UUID, name: str, proof: Proof) -> No
             (device, user, name, proof.thumbprint, Jsonb(proof.jwk)),
         )
     except psycopg.errors.UniqueViolation:
-        raise Conflict("this key is enrolled already", hint="make a new key for each enrolment") from None
+        raise _key_in_use() from None
+
+
+async def replace_key(tx: Tx, device: UUID, proof: Proof) -> None:
+    """Give a device the key of this proof, and end the sessions of its former key. Raises Conflict like `enrol`."""
+    try:
+        await tx.connection.execute(
+            "UPDATE edge.devices SET thumbprint = %s, jwk = %s WHERE id = %s",
+            (proof.thumbprint, Jsonb(proof.jwk), device),
+        )
+    except psycopg.errors.UniqueViolation:
+        raise _key_in_use() from None
+    await user_sessions.end_on_device(tx, device)
+
+
+def _key_in_use() -> Conflict:
+    return Conflict("this key is enrolled already", hint="make a new key for each enrolment")
+
+
+async def lock_user(tx: Tx, user: UUID) -> None:
+    """Make revocations and enrolments without an invitation take turns, so that neither overlooks the other."""
+    await tx.connection.execute("SELECT FROM crm.users WHERE id = %s FOR NO KEY UPDATE", (user,))
 
 
 async def of_key(connection: Connection, thumbprint: str) -> Row:
@@ -79,20 +100,20 @@ async def rename(tx: Tx, user: UUID, device: UUID, name: str) -> Row:
 
 async def revoke(tx: Tx, user: UUID, device: UUID) -> Row:
     """Revoke a device and end its sessions. Revoking it again is not an error."""
+    await lock_user(tx, user)
     statement = """UPDATE edge.devices
         SET revoked_at = coalesce(revoked_at, now()), revoked_by = coalesce(revoked_by, %s)
         WHERE id = %s AND user_id = %s"""
     cursor = await tx.connection.execute(f"{statement} RETURNING {_COLUMNS}", (tx.actor.user, device, user))
     row = _require_device(await cursor.fetchone())
-    await tx.connection.execute(
-        "UPDATE edge.sessions SET ended_at = now() WHERE device_id = %s AND ended_at IS NULL", (device,)
-    )
+    await user_sessions.end_on_device(tx, device)
     await audit.add(tx.connection, audit.AuditEvent("device-revoked", tx.actor, "devices", device))
     return row
 
 
 async def revoke_all(tx: Tx, user: UUID) -> tuple[int, int]:
     """Revoke all devices, sessions and open invitations of a user. Returns the number of devices and of sessions."""
+    await lock_user(tx, user)
     devices = await tx.connection.execute(
         "UPDATE edge.devices SET revoked_at = now(), revoked_by = %s WHERE user_id = %s AND revoked_at IS NULL",
         (tx.actor.user, user),

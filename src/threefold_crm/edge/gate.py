@@ -31,7 +31,8 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.protocols import desk_protocol
-from threefold_crm.edge import edge_context, headers, idempotency, read_only_state, user_sessions
+from threefold_crm.crm_services import is_desk
+from threefold_crm.edge import edge_context, headers, idempotency, read_only_state, reenrolment, user_sessions
 from threefold_crm.edge.deferrable import deferrable, max_bytes
 from threefold_crm.edge.edge_components import Edge
 from threefold_crm.edge.edge_errors import BadProof, Misdirected, TooLarge, TooMany, Unauthenticated
@@ -55,6 +56,7 @@ BEGIN: Final = frozenset(
         "/connect/invitation",
         *("/connect/enrol/options", "/connect/enrol"),
         *("/connect/signin/options", "/connect/signin"),
+        *("/connect/reenrol/options", "/connect/reenrol"),
     }
 )
 _LIMITED: Final = BEGIN | {REPORT_PATH}  # these need no session, so each address has a rate limit
@@ -73,6 +75,15 @@ _LAST_EVENT: Final = b"event: signed-out\ndata: {}\n\n"
 def is_public(path: str) -> bool:
     """Return whether a request for this path needs no session."""
     return path in PUBLIC | _LIMITED or path.startswith(PUBLIC_FOLDERS)
+
+
+def _asks_for_status(scope: Scope, request_headers: RequestHeaders) -> bool:
+    """Return whether a visitor opens the bare address of an emergency desk, without any sign of an enrolled device."""
+    if scope["path"] != "/" or scope["method"] != "GET" or not is_desk(Request(scope)):
+        return False
+    has_header = any(map(request_headers.get, ("dpop", "authorization", "hx-request")))
+    has_cookie = any(map(request_headers.cookie, (user_sessions.COOKIE, reenrolment.COOKIE)))
+    return not has_header and not has_cookie
 
 
 class EdgeMiddleware:
@@ -96,9 +107,11 @@ class _RequestHandler:
     def __init__(self, app: ASGIApp, edge: Edge, scope: Scope, send: Send) -> None:
         self._app = app
         self._edge = edge
+        self._headers = RequestHeaders(scope["headers"])
+        if _asks_for_status(scope, self._headers):
+            scope = {**scope, "path": REPORT_PATH}  # raw_path stays, so a redirect to the public host keeps "/"
         self._scope = scope
         self._send = send
-        self._headers = RequestHeaders(scope["headers"])
         self._path: str = scope["path"]
         self._public = is_public(self._path)
         self._navigates = self._headers.navigates(scope["method"])
@@ -151,7 +164,8 @@ class _RequestHandler:
         self._body = RequestBody(
             receive, max_body_bytes(self._path, request_headers), request_headers.get("content-length"), hold
         )
-        if self._path in _LIMITED:
+        # Customers who reload the status must not use up the sign-ins of their address.
+        if self._path in _LIMITED and (self._path, self._scope["method"]) != (REPORT_PATH, "GET"):
             self._limit(edge.begin.take(self._caller(), edge.clock.monotonic()))
         elif not self._public:
             response = await self._authenticate(self._body)

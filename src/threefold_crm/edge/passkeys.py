@@ -115,7 +115,7 @@ class Passkeys:
         """The user whose passkey signed the challenge. Updates the passkey's last use. Raises BadCredentials."""
         try:
             challenge = await self._take_challenge(answer, "signin", thumbprint, None)
-            passkey = base64url_to_bytes(str(answer["rawId"]))
+            passkey = id_in(answer)
             handle = (answer.get("response") or {}).get("userHandle")
             async with self._database.write(SYSTEM) as tx:
                 row = await _locked(tx, passkey)
@@ -166,12 +166,17 @@ class Passkeys:
         return challenge
 
 
-async def keep(tx: Tx, user: UUID, made: VerifiedPasskey, name: str) -> None:
+def id_in(answer: dict[str, Any]) -> bytes:
+    """The id of the passkey that gave this answer."""
+    return base64url_to_bytes(str(answer["rawId"]))
+
+
+async def keep(tx: Tx, user: UUID, device: UUID | None, made: VerifiedPasskey, name: str) -> None:
     try:
         await tx.connection.execute(
-            """INSERT INTO edge.passkeys (id, user_id, name, public_key, sign_count, backed_up)
-               VALUES (%s, %s, %s, %s, %s, %s)""",
-            (made.id, user, name, made.public_key, made.sign_count, made.backed_up),
+            """INSERT INTO edge.passkeys (id, user_id, device_id, name, public_key, sign_count, backed_up)
+               VALUES (%s, %s, %s, %s, %s, %s, %s)""",
+            (made.id, user, device, name, made.public_key, made.sign_count, made.backed_up),
         )
     except psycopg.errors.UniqueViolation:
         raise Conflict("this passkey is registered already", hint="sign in with it") from None

@@ -76,9 +76,15 @@ async def end_all(tx: Tx, user: UUID, *, but: UUID | None = None) -> int:
     return cursor.rowcount
 
 
-def cookie(token: str, lifetime: timedelta) -> str:
+async def end_on_device(tx: Tx, device: UUID) -> None:
+    await tx.connection.execute(
+        "UPDATE edge.sessions SET ended_at = now() WHERE device_id = %s AND ended_at IS NULL", (device,)
+    )
+
+
+def cookie(token: str, lifetime: timedelta, *, name: str = COOKIE) -> str:
     """The value of the Set-Cookie header. With the prefix ``__Host-`` browsers require Secure, Path=/ and no Domain."""
-    return f"{COOKIE}={token}; Max-Age={int(lifetime.total_seconds())}; Path=/; Secure; HttpOnly; SameSite=Strict"
+    return f"{name}={token}; Max-Age={int(lifetime.total_seconds())}; Path=/; Secure; HttpOnly; SameSite=Strict"
 
 
 def no_cookie() -> str:

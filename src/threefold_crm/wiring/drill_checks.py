@@ -32,6 +32,7 @@ from threefold.kernel.process.child_process import python_command
 from threefold.protect.components import Components
 from threefold_crm.edge.device_client import DeviceClient
 from threefold_crm.edge.invitations import first_administrator
+from threefold_crm.emergency_desk import absent_people
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.damage.estimates import figures
 from threefold_crm.readiness.incidents.incidents import open_by_hand
@@ -208,16 +209,18 @@ class _Visit:
 
 
 async def _rehearse_day(database: Database) -> tuple[DrillCheck, ...]:
-    """Open an exercise on the copy of an emergency desk, and look at its steps and its estimate."""
+    """Open an exercise on the copy of an emergency desk, and look at its steps, its estimate and its people."""
     async with database.write(SYSTEM) as tx:
         exercise = await open_by_hand(tx, "site-lost", began_at=tx.now - timedelta(days=1), exercise=True)
         steps = await tx.connection.execute("SELECT FROM crm.incident_steps WHERE incident_id = %s", [exercise["id"]])
         damage = await figures(tx.connection, exercise["id"])
+        absent = absent_people.in_words(await absent_people.listed(tx.connection))
     checks = [DrillCheck("An incident gets its steps", steps.rowcount > 0, f"steps for a lost site: {steps.rowcount}")]
     if damage["available"]:  # a help desk has no orders, which is no shortcoming
         checks.append(
             DrillCheck("The damage is estimated", passed=True, detail=f"a day without the site: {damage['text']}")
         )
+    checks.append(DrillCheck("Employees have signed in", not absent, absent or "each one within half a year"))
     return tuple(checks)
 
 

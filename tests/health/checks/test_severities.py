@@ -51,6 +51,7 @@ MAKERS = {
     desk_health._at_site: ["desk-feed"],
     desk_health._away: ["desk-away"],
     desk_health.check_mail: ["desk-mail"],
+    desk_health.check_sign_ins: ["desk-sign-ins"],
     disks: ["own-disk", "primary-disk"],
     drill_health._of_failed_drill: ["drill-failed"],
     earlier_units: ["units-outdated"],

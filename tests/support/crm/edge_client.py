@@ -69,6 +69,7 @@ class Answer:
     status: int
     headers: Mapping[str, str]  # names in lower case
     body: bytes
+    cookies: tuple[str, ...] = ()  # each Set-Cookie header
 
     def json(self) -> Any:
         return json.loads(self.body)
@@ -166,7 +167,8 @@ class Client:
                 continue
             if response.will_close:
                 self.close()
-            return Answer(response.status, {name.lower(): value for name, value in response.getheaders()}, content)
+            received = {name.lower(): value for name, value in response.getheaders()}
+            return Answer(response.status, received, content, tuple(response.headers.get_all("set-cookie", ())))
         raise AssertionError
 
     def stream(self, target: str) -> http.client.HTTPResponse:

@@ -15,6 +15,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID
 
@@ -195,9 +196,9 @@ def serve(dsn: str, port: int, origin: str, settings: dict[str, Any]) -> None:
         failures=BucketRate(settings.get("failures", 1e6), 0.001),
         session=BucketRate(settings.get("session", 1e6), 0.001),
     )
-    parts = AppDeps(
-        Database(dsn, clock), clock, origin, rates=rates, title="Test", pages=Pages(router, lambda: b"<p>shell", ".")
-    )
+    services = SimpleNamespace(desk=settings.get("desk"))  # the edge only asks whether it is a desk
+    pages = Pages(router, lambda: b"<p>shell", ".")
+    parts = AppDeps(Database(dsn, clock), clock, origin, rates=rates, title="Test", pages=pages, services=services)
     uvicorn.run(create_app(parts), host="127.0.0.1", port=port, log_level="warning")
 
 

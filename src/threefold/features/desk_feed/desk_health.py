@@ -1,13 +1,16 @@
-"""Checks at the site that its emergency desk is up to date, and at the desk that the site and the mail work."""
+"""Checks at the site that its emergency desk is up to date, and at the desk its site, its mail and its people."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from threefold.features.crm_plugin import required_crm
 from threefold.health.health_feature import HealthFeature
 from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -16,7 +19,7 @@ from threefold.kernel.output.remedy import Command, FreeText, Remedy, RunsAs
 from threefold.kernel.output.words import moment
 from threefold.kernel.parsing.json_records import load_record
 from threefold.kernel.protocols.desk_protocol import DeskState
-from threefold.protect.reports.check_results import HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
+from threefold.protect.reports.check_results import DAY_S, HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
 from threefold.settings.sections.sections import Settings
 
 if TYPE_CHECKING:  # a sentinel does not load the checks
@@ -27,6 +30,8 @@ _AWAY: Final = "desk-away"
 _FEED: Final = "desk-feed"
 _SILENT: Final = "site-silent"
 _MAIL: Final = "desk-mail"
+_SIGN_INS: Final = "desk-sign-ins"
+_REMIND_AFTER_S: Final = 3 * DAY_S  # an invitation lasts that long
 _RETRY_S: Final = 600.0  # a restart of the desk, or one failed feed, needs no alert
 _OUTDATED: Final = "a notice would miss new customers, and could reach some who have left or opted out"
 
@@ -57,6 +62,21 @@ class DeskHealth(HealthFeature):
                 run=partial(check_mail, context),
                 kinds={_MAIL: FindingKind("The desk's mail server refuses the connection, the login or the sender.")},
                 every_s=HOUR_S,
+            ),
+            Check(
+                name="sign-ins",
+                question="the desk's employees have signed in within half a year",
+                run=partial(check_sign_ins, context),
+                kinds={
+                    _SIGN_INS: FindingKind(
+                        "At the desk: an employee has not signed in for half a year, or has no device. After three "
+                        "days, an alert reminds the administrator.",
+                        severities=(Severity.NOTE,),
+                    )
+                },
+                every_s=HOUR_S,
+                in_status=InStatus.ALWAYS if is_desk else InStatus.NEVER,
+                needs_answer=False,
             ),
         ]
 
@@ -93,6 +113,25 @@ async def check_mail(context: Context) -> list[Finding]:
     remedy = "check the mail server, or correct [crm.mail] in the settings and restart the desk"
     cause = f"the desk cannot send e-mail ({reason})"
     return [Finding(_MAIL, Severity.WARNING, cause, remedy, "customers would get no notice", "desk")]
+
+
+async def check_sign_ins(context: Context) -> list[Finding]:
+    """Return a note that names who should sign in at a desk, and a reminder, because nobody looks at an idle desk."""
+    settings = context.settings
+    if not settings.desk.here or settings.crm is None:
+        return []
+    password = settings.secret(settings.crm.password) if settings.crm.password else None
+    try:
+        async with asyncio.timeout(context.timeout_s):
+            absent = await required_crm("an emergency desk").absent_people(settings.crm.dsn, password)
+    except (Unavailable, TimeoutError):  # other checks report a database that is away, and a new desk has no tables
+        return [Finding(_SIGN_INS, Severity.UNKNOWN, "")]
+    if not absent:
+        return [Finding(_SIGN_INS, Severity.OK, "all employees have signed in within half a year", subject="desk")]
+
+    remedy = f"ask them to sign in at {settings.crm.public_url}; under More, People, invite them or deactivate them"
+    note = Finding(_SIGN_INS, Severity.NOTE, absent, remedy, "they may not get into the desk on the day", "desk")
+    return [note, replace(note, id=f"{_SIGN_INS}/reminder", min_delay_s=_REMIND_AFTER_S)]
 
 
 def _at_site(state: DeskState, settings: Settings, context: Context) -> Iterator[Finding]:

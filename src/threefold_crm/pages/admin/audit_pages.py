@@ -36,6 +36,7 @@ _ACCESS_LABELS: Final = {
     "signin-failed": "Failed to sign in",
     "signout": "Signed out",
     "enrolled": "Added a device",
+    "reenrolled": "Registered a device again",
     "device-revoked": "Revoked a device",
     "person-revoked": "Revoked a user's access",
     "invited": "Invited a user",

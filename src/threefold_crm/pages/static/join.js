@@ -9,13 +9,6 @@
   let retryTimer = null;
   const RETRY_MS = 10000; // the server limits these requests
 
-  const deviceName = () => {
-    const agent = navigator.userAgentData;
-    const brand = agent?.brands?.find(({ brand }) => !/Not.?A|Chromium/i.test(brand))?.brand || (/Firefox/.test(navigator.userAgent) ? "Firefox" : /Safari/.test(navigator.userAgent) && !/Chrom/.test(navigator.userAgent) ? "Safari" : "Browser");
-    const system = agent?.platform || /iPhone|iPad|Android|Windows|Mac OS|Linux/.exec(navigator.userAgent)?.[0] || "";
-    return system ? `${brand} on ${system}` : brand;
-  };
-
   const showSection = (id) => {
     for (const name of ["join-wait", "join-later", "join-no", "join"]) byId(name).hidden = name !== id;
   };
@@ -38,7 +31,7 @@
       form.querySelector("[data-email]").textContent = invitation.email;
       form.querySelector("[data-role]").textContent = invitation.role;
       form.querySelector("[data-expires]").textContent = new Date(invitation.expires_at).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
-      form.elements.device.value ||= deviceName();
+      form.elements.device.value ||= self.threefold.deviceName();
       const hasCredentials = invitation.methods?.length > 0;
       byId("join-known").hidden = !hasCredentials;
       byId("join-new").hidden = hasCredentials;

@@ -1,5 +1,5 @@
 // Converts WebAuthn options and responses from and to JSON, also in browsers without the built-in methods.
-// Also has the helpers that the account pages share: error messages, invitation tokens, navigation after sign-in.
+// Also has the helpers that the account pages share: error messages, device names, invitation tokens, navigation.
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
@@ -83,6 +83,14 @@
     await waitForWorkerUpdate(await navigator.serviceWorker.register("/sw.js"));
     await navigator.serviceWorker.ready;
     location.assign(sameOriginUrl(target || "/"));
+  };
+
+  // A name by which the user recognises this device in the list, such as "Safari on iPhone".
+  threefold.deviceName = () => {
+    const agent = navigator.userAgentData;
+    const brand = agent?.brands?.find(({ brand }) => !/Not.?A|Chromium/i.test(brand))?.brand || (/Firefox/.test(navigator.userAgent) ? "Firefox" : /Safari/.test(navigator.userAgent) && !/Chrom/.test(navigator.userAgent) ? "Safari" : "Browser");
+    const system = agent?.platform || /iPhone|iPad|Android|Windows|Mac OS|Linux/.exec(navigator.userAgent)?.[0] || "";
+    return system ? `${brand} on ${system}` : brand;
   };
 
   // The token from a pasted link or from a part of one.
