@@ -1,11 +1,11 @@
 """`python -m bench.whole_time`: the time from an empty machine until people work, protected. Needs root and `tc`.
 
 PostgreSQL 15 has a database (backrest_data.py), and the application a third as much in files that do not compress.
-Threefold protects both. pgBackRest backs up the database and archives its WAL, and restic backs up the files. Then 2 %
-of the rows change, and the machine is lost with all its folders. One of Threefold's three stores no longer answers.
-The peers have one store, which survives.
+Threefold protects both on the recommended stores: two OpenSSH servers with threefold-sftp, and a bucket that charges.
+pgBackRest backs up the database and archives its WAL, and restic backs up the files, both to that bucket. Then 2 % of
+the rows change, and the machine is lost with all its folders. One of the two servers stops answering.
 
-Each recovers over the same line, with TLS. The line has no delay, and is fast only while the stores are filled. The
+Each recovers over the same line, encrypted. The line has no delay, and is fast only while the stores are filled. The
 programs are already installed, and the peers already have their configuration. whole_time_peers.py has their steps.
 
 Threefold's time begins with `threefold recover FILE`, without systemd, and ends when a save with a new file has
@@ -22,7 +22,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
@@ -30,17 +30,19 @@ from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
 import psutil
 import psycopg
 from tests.support.line import Line, missing_requirement, office_line
+from tests.support.storage.sftp_servers import SftpServer, openssh
 
 from bench import backrest_data, pgbackrest
 from bench.backrest_data import DATABASE
 from bench.child import run
 from bench.files_agent import SET, Agent
 from bench.machine import machine
-from bench.rig import STORES, Rig
+from bench.rig import Rig
 from bench.whole_time_peers import Peers, WayBack
 from threefold.host.init.create import BUCKET, free_ports
 from threefold.kernel.errors import NotFound
@@ -49,7 +51,6 @@ from threefold.settings.home import REPLICATION_USER, SUPERUSER
 
 QUICK_MB: Final = 30
 _PASSPHRASE: Final = "a passphrase only for a benchmark"
-_LOST_STORE: Final = "S3"
 _PRIMARY: Final = {"archive_mode": "on", "shared_buffers": "128MB"}
 _FILES_SHARE: Final = 1 / 3
 _FILE_BYTES: Final = 100_000  # on average
@@ -85,10 +86,11 @@ class WholeTimes:
 
 
 class _Office:
-    """The machine of the application, with Threefold's folder, and its line to the rig's stores."""
+    """The machine of the application, with Threefold's folder, and its line to the rented servers and the bucket."""
 
-    def __init__(self, rig: Rig, line: Line, files: Path) -> None:
+    def __init__(self, rig: Rig, line: Line, rented: Sequence[SftpServer], files: Path) -> None:
         self._rig, self._line, self._files = rig, line, files
+        self._rented = rented
         self._folder, self._recovered = rig.base / "dr", rig.base / "recovered"
         self._recovery_file = rig.base / "kept.recovery"
         self._config = ("--config", str(self._folder / "threefold.toml"))
@@ -105,10 +107,18 @@ class _Office:
         """Write Threefold's folder. This measures the line."""
         assert self._rig.tls is not None
         self._rig.sql(f"DROP ROLE {REPLICATION_USER}")  # `up --admin` creates it, with this folder's password
-        query = f"at_site=false&ca_file={self._rig.tls.authority}&endpoint=https://{self._line.address}"
-        stores = [f"--store=s3://{BUCKET}/office?{query}:{self._port_of(name)}" for name in STORES]
-        keys = {f"{name}_KEY": self._rig.home.secret(f"{name}.key") for name in STORES}
-        keys |= {f"{name}_SECRET": self._rig.home.secret(f"{name}.secret") for name in STORES}
+        stores = [
+            f"--store={self._line.through(each.url)}/office?at_site=false&host_key={quote(each.host_key)}"
+            for each in self._rented
+        ]
+        keys = {f"S{number}_KEY": str(each.key_file) for number, each in enumerate(self._rented, 1)}
+
+        endpoint = self._line.through(f"https://{self._rig.address(pgbackrest.STORE)}")
+        query = f"at_site=false&provider=aws&ca_file={self._rig.tls.authority}&endpoint={endpoint}"
+        stores.append(f"--store=s3://{BUCKET}/office?{query}")
+        keys["S3_KEY"] = self._rig.home.secret(f"{pgbackrest.STORE}.key")
+        keys["S3_SECRET"] = self._rig.home.secret(f"{pgbackrest.STORE}.secret")
+
         protected = ("--database", self._dsn, "--files", f"{SET}={self._files}")
         self._threefold("init", str(self._folder), *protected, *stores, **keys)
 
@@ -165,7 +175,7 @@ class _Office:
 
     def recover(self) -> WayBack:
         """Bring the database, the files and the protection back, from two stores."""
-        self._line.set_silent(self._port_of(_LOST_STORE))
+        self._line.set_silent(self._rented[1].port)
         places = ("--folder", str(self._folder), "--into", str(self._recovered))
         # Without services, the command goes on as `threefold up`, which has a result of its own.
         options = ("--yes", "--no-service", "--set", "archive_mode=off")  # the archive is pgBackRest's
@@ -193,9 +203,6 @@ class _Office:
 
         self._rig.until(has_results, f"`threefold {arguments[0]}`", _MAX_WAIT_S)
         return events
-
-    def _port_of(self, store: str) -> int:
-        return int(self._rig.address(store).rpartition(":")[2])
 
     def _threefold(self, *arguments: str, **variables: str) -> str:
         return run(self._rig.threefold(*arguments), environment=self._variables | variables).out
@@ -227,9 +234,12 @@ def measure(megabytes: int, down_mbit: float = 100, up_mbit: float = 20, folder:
 
     Raises NotFound if a peer is missing, and RuntimeError if a step fails or the recovered data differs.
     """
+    bucket = (pgbackrest.STORE,)
     with (
         office_line() as line,
-        Rig(folder, major=pgbackrest.MAJOR, secure=STORES, also_at=(line.address,), settings=_PRIMARY) as rig,
+        Rig(folder, major=pgbackrest.MAJOR, secure=bucket, also_at=(line.address,), settings=_PRIMARY) as rig,
+        openssh(folder=rig.base / "one", keeps=True) as one,
+        openssh(folder=rig.base / "two", keeps=True) as two,
     ):
         files = Agent(rig)
         peers = Peers(rig, line.address, files.folder)
@@ -237,7 +247,7 @@ def measure(megabytes: int, down_mbit: float = 100, up_mbit: float = 20, folder:
             backrest_data.fill(rig, megabytes)
         file_bytes = megabytes * 1e6 * _FILES_SHARE
         files.fill(round(file_bytes / _FILE_BYTES), file_bytes)
-        with closing(_Office(rig, line, files.folder)) as office:
+        with closing(_Office(rig, line, (one, two), files.folder)) as office:
             with _throttled(line, down_mbit, up_mbit):
                 office.init()
             estimate = _protect_and_work(rig, office, peers)
