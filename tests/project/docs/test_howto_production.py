@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.docs.guide import Guide
-from tests.support.docs.own_site import application
+from tests.support.docs.own_site import README_STORES, application
 from tests.support.docs.terminal import UP
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
@@ -16,8 +16,8 @@ from threefold.postgres.server.process import Server
 @pytest.mark.slow
 async def test_a_clone_takes_over_and_the_original_goes_back() -> None:
     async with application() as (here, shell, words):
-        for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):
-            words[f"{scheme}://acme-dr/crm"] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
+        for url, store in zip(README_STORES, here.stores.values(), strict=True):
+            words[url] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
         words |= {"https://chat.example.com": f"http://127.0.0.1:{free_port()}", " --service": ""}
         readme = Guide("README.md", shell, words)
         readme.skip_to("threefold init")

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import re
 import shutil
+from collections.abc import Iterator
 from pathlib import Path
+from urllib.parse import quote
 
 import pytest
 
 from tests.support.docs.guide import Guide
-from tests.support.docs.own_site import application
+from tests.support.docs.own_site import README_STORES, application
 from tests.support.docs.terminal import UP, Terminal, Typed
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.storage.clouds import AZURE, REGION, emulated_clouds
+from tests.support.storage.sftp_servers import SftpServer, openssh
 
 # What a change of the primary would show in, except for the slots and pg_hba.conf.
 STATE = """
@@ -27,6 +30,13 @@ UNION SELECT 'function ' || proname, '' FROM pg_proc
 UNION SELECT 'publication ' || pubname, '' FROM pg_publication"""
 
 
+@pytest.fixture
+def rented() -> Iterator[list[SftpServer]]:
+    """Two servers, prepared as the README says."""
+    with openssh(keeps=True) as one, openssh(keeps=True) as two:
+        yield [one, two]
+
+
 async def _recover(guide: Guide, shell: Terminal, said_by_init: str) -> Typed:
     """Lose the machine's folders, and type the README's command. Without systemd, it goes on as `threefold up`."""
     await shell.run("threefold down dr; mv dr/*.recovery crm.recovery")
@@ -38,10 +48,13 @@ async def _recover(guide: Guide, shell: Terminal, said_by_init: str) -> Typed:
 
 
 @pytest.mark.slow
-async def test_the_readme_protects_and_recovers_an_application() -> None:
+async def test_the_readme_protects_and_recovers_an_application(rented: list[SftpServer]) -> None:
     async with application() as (here, shell, words):
-        for scheme, store in zip(("s3", "gs", "az"), here.stores.values(), strict=True):
-            words[f"{scheme}://acme-dr/crm"] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
+        for name, url, server in zip(("S1", "S2"), README_STORES, rented, strict=False):
+            words[url] = f"'{server.url}/crm?at_site=false&host_key={quote(server.host_key)}'"
+            shell.variable(f"{name}_KEY", str(server.key_file))
+            shell.variable(f"{name}_SECRET", "")
+        words[README_STORES[2]] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{here.stores['S3'].port}'"
         words["https://chat.example.com"] = f"http://127.0.0.1:{free_port()}"
         words[" --service"] = ""  # tests/system/containers/test_unattended.py runs it with systemd
         guide = Guide("README.md", shell, words)
@@ -62,7 +75,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         await here.primary.sql("INSERT INTO documents VALUES ('offer.txt')")
 
         here.destroy_primary()
-        here.stores["S2"].kill()
+        rented[1].kill()
         await up.interrupt()
         again = await _recover(guide, shell, said)
         assert offer.read_text() == "accepted"
@@ -76,12 +89,13 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
 
 
 @pytest.mark.slow
-async def test_the_urls_of_the_readme_work_unchanged(tmp_path: Path) -> None:
+async def test_the_readme_works_with_the_plain_urls_of_three_clouds(tmp_path: Path) -> None:
     """Emulators answer for the providers' host names. The site and Azure are lost."""
     with emulated_clouds(tmp_path) as providers:
         async with application() as (here, shell, words):
             for name, value in providers.variables.items():
                 shell.variable(name, value)
+            words |= dict(zip(README_STORES, (f"{each}://acme-dr/crm" for each in ("s3", "gs", "az")), strict=True))
             words |= {"https://chat.example.com": f"http://127.0.0.1:{providers.server_port}", " --service": ""}
             guide = Guide("README.md", shell, words)
             guide.skip_to("threefold init")

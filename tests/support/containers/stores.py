@@ -11,6 +11,7 @@ from tests.support import conda
 from tests.support.containers.images import systemd_image, threefold_image
 from tests.support.containers.network import Network, address_of, log, wait_for_log
 from tests.support.containers.podman import podman
+from tests.support.docs.own_site import README_STORES
 from tests.support.ports import free_port
 from tests.support.storage.store_servers import KeepingMinio, tutorial_bucket
 from tests.support.waiting import HANG_S, Polls
@@ -28,7 +29,7 @@ wait
 
 
 class Stores:
-    """``urls``: for the option ``--store``, the address that stands for each of the manual's three."""
+    """``urls``: for the option ``--store``, the address that stands for each of three buckets in the manual."""
 
     def __init__(self, net: Network, prefix: str = "crm", image: str = "", *more_options: str) -> None:
         self.container = f"{net.name}_stores"
@@ -41,6 +42,11 @@ class Stores:
         }
         for number in (1, 2, 3):
             wait_for_log(self.container, f"/tmp/{number} on")
+
+    @property
+    def for_readme(self) -> dict[str, str]:
+        """The same addresses, in place of the README's stores."""
+        return dict(zip(README_STORES, self.urls.values(), strict=True))
 
     def destroy(self, number: int) -> None:
         podman("exec", self.container, "sh", "-ec", f"kill -KILL $(cat /tmp/{number}.pid); rm -rf /tmp/{number}")

@@ -9,6 +9,8 @@ from tests.support.docs.terminal import Terminal, terminal
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import Site, site
 
+README_STORES = ("sftp://dr@one.example.com/home/dr/crm", "sftp://dr@two.example.com/home/dr/crm", "s3://acme-dr/crm")
+
 
 @asynccontextmanager
 async def own() -> AsyncIterator[tuple[Site, Terminal]]:

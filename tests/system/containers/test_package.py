@@ -66,7 +66,8 @@ def net() -> Iterator[Network]:
 def _readme(net: Network) -> list[str]:
     """Start the stores, from the unpacked archive. Returns the README's commands after `make package`, for them."""
     options = [f"--volume={packages()}/unpacked:/else where:ro", "--env=PATH=/else where/bin:/usr/bin"]
-    words = Stores(net, "crm", bare_machine_image(), *options).urls | {"https://chat.example.com": "http://127.0.0.1:9"}
+    words = Stores(net, "crm", bare_machine_image(), *options).for_readme
+    words["https://chat.example.com"] = "http://127.0.0.1:9"
     texts = [each.text.removeprefix("make package && ") for each in commands("README.md")]
     return [re.sub("|".join(words), lambda found: words[found[0]], text) for text in texts]
 

@@ -61,7 +61,7 @@ class Site:
             "30s": max_wait,
             "https://chat.example.com": hook,
             "/var/lib/postgresql/": "/srv/",
-            **self._stores.urls,
+            **self._stores.for_readme,
         }
         # This machine keeps its settings, so it needs only the last two steps of a recovery.
         steps = [each.text.removeprefix("sudo ") for each in commands("docs/howto/recover-step-by-step.md")[-2:]]
