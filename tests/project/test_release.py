@@ -49,12 +49,19 @@ def test_the_changelog_the_chart_and_the_security_policy_name_this_release() -> 
 def test_each_release_begins_with_lost_data_and_the_steps_of_its_upgrade() -> None:
     releases = _releases_of_changelog()
     for number, previous in pairwise([*releases, "0.1.0"]):
-        assert releases[number][:2] == ["Fixes for lost or wrong data", f"Upgrade from {previous}"]
+        titles = [each for each in releases[number] if each != "Read this first"]
+        assert titles[:2] == ["Fixes for lost or wrong data", f"Upgrade from {previous}"]
 
 
 @pytest.mark.parametrize(
     "released",
-    ["0.1.0", "0.2.0.post20261229032907+g72964a72", "0.3.0.post20261231231901+g7689363a", "0.3.0+src5f1c09aa"],
+    [
+        "0.1.0",
+        "0.2.0.post20261229032907+g72964a72",
+        "0.3.0.post20261231231901+g7689363a",
+        "0.4.0.post20270104130140+g90cd29f3",
+        "0.4.0+src5f1c09aa",
+    ],
 )
 def test_this_build_is_newer_than_each_earlier_release(released: str) -> None:
     for ours in (version(), f"{RELEASE}+src00000000"):

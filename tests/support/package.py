@@ -41,6 +41,20 @@ def packages() -> Path:
     return folder
 
 
+def released_package(commit: str) -> Path:
+    """Return the Debian package of a released commit, which its own `make package` builds once for the cache."""
+    folder = CACHE / f"released-{commit}"
+    if not any(folder.glob("*.deb")):
+        with tempfile.TemporaryDirectory(dir="/var/tmp") as source:
+            archive = subprocess.check_output(["git", "-c", "safe.directory=*", "archive", commit], cwd=ROOT)
+            subprocess.run(["tar", "-x"], input=archive, cwd=source, check=True)
+            command = ["make", "package", f"PYTHON={sys.executable}", f"ARGS=--fast --into {source}/dist"]
+            subprocess.run(command, cwd=source, env=system_environment(), check=True)
+            shutil.rmtree(folder, ignore_errors=True)
+            shutil.move(f"{source}/dist", folder)
+    return next(folder.glob("*.deb"))
+
+
 def repository(pattern: str) -> str:
     """Sign the files of `packages` that match, with a new key. Returns the name of their new folder in `packages`."""
     folder = Path(tempfile.mkdtemp(prefix="repository-", dir=packages()))

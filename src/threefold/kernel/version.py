@@ -18,7 +18,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-RELEASE: Final = "0.4.0"
+RELEASE: Final = "0.5.0"
 BUILT: Final = Path(__file__).resolve().with_name("version.txt")
 _ARCHIVED: Final = "$Format:%ct %H$"  # `git archive` fills it in (.gitattributes)
 _PACKAGE: Final = BUILT.parents[1]

@@ -44,12 +44,13 @@ class Page:
     """Follows a page on machines with a terminal. ``words``: what stands on the page, and what is typed instead.
 
     The page's ``text`` blocks show output that belongs to no single command, such as a message on the phone.
+    ``content`` is read in place of the page's file.
     """
 
-    def __init__(self, page: str, words: Mapping[str, str]) -> None:
+    def __init__(self, page: str, words: Mapping[str, str], content: str | None = None) -> None:
         self._words = words
-        self._commands = commands(page)
-        self._texts = [block for block in blocks(page) if block.language == "text"]
+        self._commands = commands(page, content)
+        self._texts = [block for block in blocks(page, content) if block.language == "text"]
 
     def type(self, machine: BareMachine, *, fails: bool = False) -> str:
         """Type the next command, which has to say what the page shows. Returns its output."""
@@ -95,6 +96,12 @@ def fetched_file(machine: BareMachine, report: str) -> str:
     (command,) = re.findall(r"sudo install .*? ~\w+", unwrapped(report))
     machine.user(command)
     return machine.user("cat crm.recovery")
+
+
+def copy_sftp_program(server: BareMachine, rented: BareMachine) -> None:
+    """Carry threefold-sftp from the administrator's home folder on one machine to that on the other."""
+    program = f"/home/{USER}/threefold-sftp"
+    podman("exec", "--interactive", rented.name, "tee", program, text=server.root(f"cat {program}"))
 
 
 class Company:
@@ -157,8 +164,7 @@ class Company:
         """Give a rented server the program of ``server`` and the company's key. Returns its fingerprint."""
         page = Page("docs/tutorial/install.md#3-prepare-the-two-rented-servers", self.words)
         page.type(server)
-        program = f"/home/{USER}/threefold-sftp"
-        podman("exec", "--interactive", rented.name, "tee", program, text=server.root(f"cat {program}"))
+        copy_sftp_program(server, rented)
         return re.findall(r"(SHA256:\S+) .*ED25519", page.type_rest(rented))[0]
 
     def _boot(self, name: str, image: str, *options: str) -> BareMachine:

@@ -1,9 +1,10 @@
-"""The services of release 0.3.0 are upgraded to the Debian package, while an application commits and uploads."""
+"""The services of earlier releases are upgraded to this Debian package, while an application commits and uploads."""
 
 from __future__ import annotations
 
 import json
 import re
+import shlex
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -17,12 +18,14 @@ from tests.support.containers.ledger import Ledger
 from tests.support.containers.network import Network, network
 from tests.support.containers.podman import podman, require
 from tests.support.containers.stores import Stores
+from tests.support.docs.company import PUBLIC_KEY, Company, Page, copy_sftp_program, fetched_file
 from tests.support.docs.pages import commands
-from tests.support.package import packages
+from tests.support.package import packages, released_package
 from threefold.kernel.version import RELEASE
 
 pytestmark = [pytest.mark.slow, pytest.mark.podman]
-RELEASED = "7689363a"
+RELEASED = "7689363a"  # 0.3.0, which has no package
+PACKAGED = "90cd29f3"  # 0.4.0
 _GIT = ("git", "-c", "safe.directory=*")
 _SETTINGS = "--config /home/alice/dr/threefold.toml"
 _INSTALL_PACKAGE = "sudo apt install ./threefold_*.deb"
@@ -39,10 +42,13 @@ def net() -> Iterator[Network]:
         yield made
 
 
+def _text_at(commit: str, page: str) -> str:
+    return subprocess.check_output([*_GIT, "show", f"{commit}:{page}"], cwd=ROOT, text=True)
+
+
 def _released_commands(page: str) -> list[str]:
     """Return the commands of a page, as the released manual has them."""
-    text = subprocess.check_output([*_GIT, "show", f"{RELEASED}:{page}"], cwd=ROOT, text=True)
-    return [each.text for each in commands(page, text)]
+    return [each.text for each in commands(page, _text_at(RELEASED, page))]
 
 
 def _install_released(here: BareMachine) -> None:
@@ -147,5 +153,79 @@ def test_services_of_the_last_release_move_to_the_package_under_load(net: Networ
 
     # The release's snapshot makes the recovery read all that both versions have written to the log.
     new = _recover_elsewhere(net, list(stores.values())[:2], passphrase, released_snapshot)
+    rows = new.root("cd /; runuser -u postgres -- psql crm -Atc 'SELECT json_object_agg(file, content) FROM orders'")
+    crm.compare(json.loads(rows), lambda name: (new.files / name).read_text())
+
+
+def _follow_the_former_tutorial(company: Company) -> None:
+    """Install 0.4.0, prepare the rented servers with plain SFTP, and protect the application, as its pages say."""
+    server = company.server
+    podman("cp", released_package(PACKAGED), f"{server.name}:/tmp/threefold_released.deb")
+    words = company.words | {"./threefold_*.deb": "/tmp/threefold_released.deb"}
+    install, protect = (f"docs/tutorial/{name}.md" for name in ("install", "protect"))
+    for rented in company.rented.values():
+        page = Page(install, words, _text_at(PACKAGED, install))
+        if PUBLIC_KEY not in words:
+            page.type_until("cat store-key.pub", server)
+            words[PUBLIC_KEY] = page.type(server).strip()
+        page.skip_until("sudo useradd")
+        page.type_rest(rented)
+    assert server.user("threefold --version").startswith("threefold 0.4.0.post")
+
+    page = Page(protect, words, _text_at(PACKAGED, protect))
+    (passphrase,) = re.findall(r"Recovery passphrase: +(\S+)", page.type(server))
+    company.answers["[Pp]assphrase"] = passphrase
+    page.type_until("sudo threefold status", server)
+    server.wait_until_protected()
+
+
+def _let_the_stores_keep(company: Company, crm: Ledger) -> None:
+    """Take the steps with which the changelog begins. The bucket has its versions already, as MinIO needs."""
+    server = company.server
+    print_program, install_program, *at_the_site = (each.text for each in commands("CHANGELOG.md#read-this-first"))
+    server.enter(print_program)
+    for name, rented in company.rented.items():
+        copy_sftp_program(server, rented)
+        with _reporting_the_wait(crm, f"{install_program}, on {name}"):
+            rented.enter(install_program)
+    reports = []
+    for step in at_the_site:
+        with _reporting_the_wait(crm, step):
+            reports.append(server.enter(step))
+    print(*reports, sep="\n")
+    company.file = fetched_file(server, reports[-1])
+
+
+def _stores_that_keep(server: BareMachine) -> list[str]:
+    server.enter("sudo threefold check")
+    return [each["name"] for each in server.result("sudo threefold status")["attack"]["stores"] if each["keeps"]]
+
+
+def test_the_former_tutorial_is_upgraded_under_load_and_its_stores_then_keep(net: Network) -> None:
+    company = Company(net)
+    server = company.server
+    crm = server.start_application()
+    _follow_the_former_tutorial(company)
+    (released_snapshot,) = (each["id"] for each in _result(server, "list")["snapshots"])
+
+    with crm.uploading(pause_s=0.05, then=lambda: podman("kill", server.name)):
+        with _reporting_the_wait(crm, "before the upgrade"):
+            crm.progress(50)
+        with _reporting_the_wait(crm, _INSTALL_PACKAGE):
+            server.enter(_INSTALL_PACKAGE)
+        upgrade = _result(server, "upgrade check")["threefold"]
+        assert upgrade["version"].startswith(RELEASE)
+        assert upgrade["steps"] == []
+        assert _stores_that_keep(server) == ["S3"]
+        _let_the_stores_keep(company, crm)
+        assert _stores_that_keep(server) == ["S1", "S2", "S3"]
+        server.wait_until_protected()
+    print(f"WAIT {max(crm.commit_s):5.1f} s, the longest of all {len(crm.commit_s)} commits")
+    podman("kill", company.rented["two"].name)
+
+    new = company.machine("new")
+    new.user(f"echo {shlex.quote(company.file)} > crm.recovery")
+    new.root(f"useradd --uid {APPLICATION_UID} crm")
+    new.enter(f"{_INSTALL_PACKAGE}; sudo threefold recover --snapshot {released_snapshot}")
     rows = new.root("cd /; runuser -u postgres -- psql crm -Atc 'SELECT json_object_agg(file, content) FROM orders'")
     crm.compare(json.loads(rows), lambda name: (new.files / name).read_text())
