@@ -24,7 +24,8 @@ _IS_DUE: Final = f"""
       AND NOT EXISTS (
         SELECT FROM crm.outgoing_mail m JOIN crm.outreach_messages o ON o.id = m.outreach_id
         JOIN crm.incidents i ON i.id = o.incident_id WHERE m.contact_id = k.contact_id AND i.state = 'open')"""
-_MARK_DUE: Final = f"UPDATE crm.desk_customers k SET source_id = NULL WHERE {_IS_DUE} RETURNING contact_id AS id"
+_UNLINK: Final = "UPDATE crm.desk_customers k SET source_id = NULL, sent_hashes = NULL"
+_MARK_DUE: Final = f"{_UNLINK} WHERE {_IS_DUE} RETURNING contact_id AS id"
 _ERASED_WITH_ID: Final = f"source_id IS NOT NULL AND {_IS_ERASED}"
 _ANY_DUE: Final = f"""
     SELECT FROM crm.desk_customers k WHERE {_IS_DUE} UNION SELECT FROM crm.desk_customers k WHERE {_ERASED_WITH_ID}"""
@@ -60,7 +61,7 @@ async def clear_gone(tx: Tx) -> None:
     """Clear the customers who are due, and the unused accounts."""
     connection = tx.connection
     await connection.execute("SET LOCAL statement_timeout = '20min'; SET LOCAL jit = off")
-    await connection.execute(f"UPDATE crm.desk_customers k SET source_id = NULL WHERE {_ERASED_WITH_ID}")
+    await connection.execute(f"{_UNLINK} WHERE {_ERASED_WITH_ID}")
     contacts = await _ids(tx, _MARK_DUE)
     for statement in _OF_CONTACTS:
         await connection.execute(statement, [contacts])

@@ -9,7 +9,8 @@ from threefold_crm.readiness.damage.estimate_inputs import WON_DEALS
 
 # As in the CRM itself, the opt-out of a deleted contact applies to every contact with that address.
 _CUSTOMERS: Final = """
-SELECT c.id, c.full_name AS name, c.email, c.phone, c.language, a.name AS company, a.city, a.country,
+SELECT c.id, c.full_name AS name, c.email, c.phone, array_to_string(c.other_phones::text[], ';') AS other_phones,
+  c.language, a.name AS company, a.city, a.country,
   c.do_not_contact OR lower(c.email) IN (SELECT lower(email) FROM crm.contacts WHERE do_not_contact AND email <> '')
     AS blocked,
   e.contact_id IS NOT NULL AS erased
@@ -31,6 +32,6 @@ PRESET: Final = Preset(
     source="its migrations",
     tables=_TABLES,
     files=(),
-    customers=(PresetQuery(_TABLES, _CUSTOMERS),),
+    customers=(PresetQuery(_TABLES, _CUSTOMERS, {"c.other_phones": "contacts"}),),
     orders=(PresetQuery(_TABLES, _ORDERS),),
 )

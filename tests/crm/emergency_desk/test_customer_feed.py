@@ -164,7 +164,7 @@ async def test_an_empty_or_incomplete_feed_removes_no_customer(desk: Desk) -> No
 
 async def test_the_included_crm_has_its_own_queries(desk: Desk) -> None:
     account = await desk.crm.create("accounts", name="Nord")
-    buyer = await desk.crm.contact(account_id=account["id"], do_not_contact=True)
+    buyer = await desk.crm.contact(account_id=account["id"], do_not_contact=True, phone="1", other_phones=["2", "3"])
     deal = await desk.crm.create("deals", name="Cranes", account_id=account["id"], value_cents=1250)
     await desk.crm.update("deals", deal, stage="won")
     await desk.crm.delete("contacts", await desk.contact(1))
@@ -174,4 +174,5 @@ async def test_the_included_crm_has_its_own_queries(desk: Desk) -> None:
     queries = await choose_queries(dsn, "postgres", None, None, PLUGIN.desk_preset)
     found = await read_feed(dsn, queries, datetime.now(UTC).date())
     assert [found.counts[name] for name in ("customers", "blocked", "erased", "without_date")] == [19, 1, 1, 0]
+    assert b'"phone":"1","other_phones":"2; 3"' in zlib.decompress(found.body())
     assert [(each["customer_id"], each["cents"]) for each in found.examples["orders"]] == [(str(buyer["id"]), 1250)]

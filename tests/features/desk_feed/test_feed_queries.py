@@ -31,28 +31,57 @@ async def read(pg: Cluster, customers: str = PEOPLE, orders: str = "") -> Feed:
 
 
 @pytest.mark.parametrize(
-    ("customers", "orders", "message"),
+    ("customers", "message"),
     [
-        ("SELECT id, name FROM people", "", "`customers` lacks the column email"),
-        ("SELECT *, true AS bloked FROM people", "", "unknown column bloked"),
-        ("SELECT *, name FROM people", "", "column name twice"),
-        ("SELECT *, 'maybe' AS blocked FROM people", "", 'boolean: "maybe"'),
-        ("SELECT * FROM persons", "", '"persons" does not exist'),
-        ("SELECT 1 AS id, name, email FROM people", "", "id '1' twice"),
-        ("SELECT NULL AS id, name, email FROM people", "", "without an id"),
-        (f"{PEOPLE} WHERE false", "", "returns no row"),
-        ("SELECT 6 / (3 - id) AS id, name, email FROM people", "", "division by zero"),
-        ("SELECT id, wipe() AS name, email FROM people", "", "read-only"),
-        (f"{PEOPLE}) q; COMMIT; DELETE FROM people; SELECT * FROM ({PEOPLE}", "", "multiple commands"),
-        (PEOPLE, ORDER.format("'1,5'", "'EUR'", "now()"), "`orders` fails: invalid input"),
-        (PEOPLE, ORDER.format(1, "'$'", "NULL"), "currency '$'"),
-        (PEOPLE, ORDER.format(1, "'EUR'", "'03/04/2026'"), "date '03/04/2026'"),
+        ("SELECT id, name FROM people", "`customers` lacks the column email"),
+        ("SELECT *, true AS bloked FROM people", "unknown column bloked"),
+        ("SELECT *, name FROM people", "column name twice"),
+        ("SELECT *, 'maybe' AS blocked FROM people", "no valid row: blocked is 'maybe'"),
+        ("SELECT * FROM persons", '"persons" does not exist'),
+        ("SELECT 1 AS id, name, email FROM people", "no valid row: another row has the same id"),
+        ("SELECT NULL AS id, name, email FROM people", "no valid row: the id is empty"),
+        (f"{PEOPLE} WHERE false", "returns no row"),
+        ("SELECT 6 / (3 - id) AS id, name, email FROM people", "division by zero"),
+        ("SELECT id, wipe() AS name, email FROM people", "read-only"),
+        (f"{PEOPLE}) q; COMMIT; DELETE FROM people; SELECT * FROM ({PEOPLE}", "multiple commands"),
     ],
 )
-async def test_a_wrong_query_is_explained(pg: Cluster, customers: str, orders: str, message: str) -> None:
+async def test_a_wrong_query_is_explained(pg: Cluster, customers: str, message: str) -> None:
     with pytest.raises(BadInput, match=re.escape(message)):
-        await read(pg, customers, orders)
+        await read(pg, customers)
     assert await pg.sql("SELECT count(*) FROM people") == [(3,)]
+
+
+@pytest.mark.parametrize(
+    ("amount", "currency", "day", "reason"),
+    [
+        ("'1,5'", "'EUR'", "now()", "the amount is '1,5'"),
+        ("'-Infinity'::float8", "'EUR'", "now()", "the amount is '-Infinity'"),
+        ("1e13", "'EUR'", "now()", "the amount is '10000000000000'"),
+        ("1", "'$'", "NULL", "the currency is '$'"),
+        ("1::money", "NULL", "NULL", "the currency is ''"),
+        ("1", "'EUR'", "'03/04/2026'", "the date is '03/04/2026'"),
+        ("1", "'EUR'", "'2026-02-30'", "the date is '2026-02-30'"),
+    ],
+)
+async def test_an_invalid_order_is_counted(pg: Cluster, amount: str, currency: str, day: str, reason: str) -> None:
+    found = await read(pg, PEOPLE, ORDER.format(amount, currency, day))
+    assert [found.counts[name] for name in ("customers", "orders", "invalid_orders")] == [3, 0, 1]
+    assert reason in found.invalid[0]["reason"]
+
+
+@pytest.mark.parametrize(
+    ("orders", "message"),
+    [
+        ("SELECT 1 AS id", "lacks the column amount"),
+        (ORDER.format("1 / 0", "'EUR'", "NULL"), "division by zero"),
+        (ORDER.format("pg_terminate_backend(pg_backend_pid())", "'EUR'", "NULL"), "was interrupted"),
+    ],
+)
+async def test_a_failure_of_the_orders_still_gives_the_customers(pg: Cluster, orders: str, message: str) -> None:
+    found = await read(pg, PEOPLE, orders)
+    assert found.counts["customers"] == 3
+    assert message in str(found.orders_failure)
 
 
 @pytest.mark.parametrize(
@@ -61,6 +90,13 @@ async def test_a_wrong_query_is_explained(pg: Cluster, customers: str, orders: s
         (" ida@example.com\u00a0", "ida@example.com"),
         ("Lind, Ida <ida@example.com>", "ida@example.com"),
         ("ida@example.com; odd@example.com", "ida@example.com"),
+        ("ida@example.com odd@example.com", "ida@example.com"),
+        ("ida@example.com / odd@example.com", "ida@example.com"),
+        ("ida@example.com/odd@example.com", "ida@example.com"),
+        ("ida@example.com, Odd <odd@example.com>", "ida@example.com"),
+        ("former@example.com <mailto:ida@example.com>", "ida@example.com"),
+        ("ida@example.com (work)", "ida@example.com"),
+        ("ida@example.co m", None),
         ("ida lind@example.com", None),
         ("n/a", None),
     ],

@@ -55,7 +55,7 @@ CREATE TABLE "workspaceMember" ("userEmail" text);
 CREATE TABLE company (id uuid PRIMARY KEY, name text, "addressAddressCity" text, "deletedAt" timestamptz);
 CREATE TABLE person (id uuid PRIMARY KEY, "nameFirstName" text, "emailsPrimaryEmail" text, "createdBySource" source,
     "deletedAt" timestamptz, "nameLastName" text, "phonesPrimaryPhoneCallingCode" text,
-    "phonesPrimaryPhoneNumber" text, "companyId" uuid);
+    "phonesPrimaryPhoneNumber" text, "companyId" uuid, "phonesAdditionalPhones" jsonb);
 CREATE TABLE opportunity (id uuid PRIMARY KEY, "pointOfContactId" uuid, stage stage, "amountAmountMicros" numeric,
     "createdBySource" source, "deletedAt" timestamptz, "amountCurrencyCode" text DEFAULT 'EUR',
     "closeDate" timestamptz DEFAULT '2026-03-01Z');
@@ -65,6 +65,8 @@ INSERT INTO person VALUES (key(1), 'Ann', 'ann@example.com', 'MANUAL', NULL, 'Be
     (key(2), 'Bo', '', NULL, NULL, '', '+49', '', key(2));
 INSERT INTO person VALUES (key(3), 'Deleted', NULL, 'MANUAL', now()), (key(4), 'Sample', NULL, 'SYSTEM', NULL),
     (key(5), 'Member', 'Emil@example.org', 'MANUAL', NULL);
+UPDATE person SET "phonesAdditionalPhones" = CASE id
+    WHEN key(1) THEN '[{"number": "171", "callingCode": "+49"}, {"number": "172"}]' ELSE 'null' END::jsonb;
 INSERT INTO opportunity VALUES (key(1), key(1), 'CUSTOMER', 12500000, 'MANUAL', NULL),
     (key(2), key(3), 'CUSTOMER', 1000000, 'MANUAL', NULL), (key(3), key(1), 'PROPOSAL', 7, 'MANUAL', NULL),
     (key(4), key(1), 'CUSTOMER', 7, 'MANUAL', now()), (key(5), key(4), 'CUSTOMER', 7, 'SYSTEM', NULL),
@@ -100,4 +102,4 @@ INSERT INTO users VALUES (2, 'Bo', false, NULL), (3, 'Agent', true, ''), (4, 'Ad
     (5, 'Inactive', false, ''), (6, 'Sample', true, 'nicole.braun@zammad.org'),
     (7, 'Mailbox', true, 'support@example.org'), (8, 'No role', true, '');
 INSERT INTO roles_users SELECT generate_series(1, 7), 1 UNION VALUES (3, 2), (4, 3);
-INSERT INTO data_privacy_tasks VALUES ('User', 2), ('User', 2), ('Ticket', 1)"""
+INSERT INTO data_privacy_tasks VALUES ('User', 2), ('User', 2), ('User', 9), ('Ticket', 1)"""

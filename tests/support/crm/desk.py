@@ -20,7 +20,8 @@ from threefold_crm.model.permissions import SYSTEM
 SITE = SendingSite("acme", 3)
 QUERIES = Queries("postgres", "the settings", "TABLE customers", "TABLE orders")
 TABLES = """
-    CREATE TABLE customers (id int, name text, email text, phone text, company text, blocked bool, erased bool);
+    CREATE TABLE customers (id int, name text, email text, phone text, company text, blocked bool, erased bool,
+        other_phones text, language text, city text, country text);
     CREATE TABLE orders (id int, customer_id int, amount numeric, currency text, date date);
     INSERT INTO customers SELECT n, 'Person ' || n || 'x', 'p' || n || '@example.com' FROM generate_series(1, 20) n"""
 

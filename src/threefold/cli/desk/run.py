@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import asdict
 from decimal import Decimal
 from typing import Any
@@ -21,8 +22,8 @@ from threefold.host.init.settings_change import set_desk
 from threefold.host.postgres_setup.administrator import Administrator
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary, active_primary
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.output.words import exact_duration
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.words import exact_duration, plural
 from threefold.kernel.parsing.text_file import read_text, stripped
 from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
 from threefold.postgres.conninfo import database_name
@@ -36,24 +37,34 @@ from threefold.settings.sections.toml_tables import off_paths
 
 _Given = ConnectOptions | FeedOptions
 _STORES_TIMEOUT_S = 5.0
+_MAX_FAILURE = 400  # characters; the text travels in a URL
 
 
 def _feed_facts(queries: Queries, feed: Feed) -> dict[str, Any]:
-    return {"queries": asdict(queries), **feed.counts, "order_cents": dict(feed.cents)}
+    return {"queries": asdict(queries), **feed.counts, "order_cents": dict(feed.cents), "invalid": feed.invalid}
 
 
 def _content_lines(queries: Queries, feed: Feed) -> Iterator[str]:
     """Yield the lines that say what a feed contains."""
-    counts = feed.counts
+    counts = feed.counts | {"unwanted_orders": feed.counts["orders_left_out"] - feed.counts["invalid_orders"]}
     yield _line("queries", f"from {queries.origin}, in the database {queries.database}")
+    if queries.unread:
+        yield _line("not sent", ", ".join(queries.unread), "add --admin postgres once, so that Threefold may read that")
     labels = {"without_email": "without a valid e-mail address", "blocked": "blocked", "erased": "more erased"}
+    labels["invalid_customers"] = "left out as invalid"
     yield _line("customers", f"{counts['customers']:,}", *_counted(counts, labels))
-    if not queries.orders:
+
+    if queries.orders:
+        sums = [_amount(cents, currency) for currency, cents in sorted(feed.cents.items())]
+        labels = {"without_date": "without a date", "unwanted_orders": "left out for age or lack of an amount"}
+        labels["invalid_orders"] = "left out as invalid"
+        yield _line("orders", f"{counts['orders']:,}", *sums, *_counted(counts, labels))
+    else:
         yield _line("orders", "there is no query, so the estimate of the damage lacks lost orders")
-        return
-    sums = [_amount(cents, currency) for currency, cents in sorted(feed.cents.items())]
-    labels = {"without_date": "without a date", "orders_left_out": "left out for age or lack of an amount"}
-    yield _line("orders", f"{counts['orders']:,}", *sums, *_counted(counts, labels))
+    for row in feed.invalid:
+        kind = row["query"].removesuffix("s")
+        which = f"{kind} {row['id']!r}" if row["id"] else f"one {kind}"
+        yield _line("invalid", f"{which}: {row['reason']}")
 
 
 def _example_lines(feed: Feed) -> Iterator[str]:
@@ -67,7 +78,7 @@ def _example_lines(feed: Feed) -> Iterator[str]:
     yield ""
 
 
-def _changes_line(result: FeedResult) -> str:
+def _changes_line(result: FeedResult, feed: Feed) -> str:
     """Return the line that says what has changed at the desk."""
     labels = {name: name for name in ("added", "changed", "blocked", "removed", "erased")}
     labels["kept_out"] = "kept out by an erasure"
@@ -75,6 +86,9 @@ def _changes_line(result: FeedResult) -> str:
     parts = [f"customers: {of_customers}"] if of_customers else []
     if result.orders_changed:
         parts.append(f"orders: {result.orders_changed:,} written")
+    refused = result.left_out - feed.counts["invalid_customers"] - feed.counts["invalid_orders"]
+    if refused > 0:
+        parts.append(f"{plural(refused, 'more row')} left out as invalid")
     return _line("at the desk", *(parts or ["nothing has changed"]))
 
 
@@ -107,6 +121,8 @@ async def connect(given: ConnectOptions) -> None:
     await client.state()  # a wrong address or key fails before anything is granted or read
     dsn, leader = await _production(settings)
     queries, found = await _read(given, dsn)
+    if found.orders_failure:
+        raise found.orders_failure
     sender = SendingSite(settings.system.name, leader.epoch, replaces=True)
     result = await _send(given, client, sender, found)
     set_desk(given.config, url, client.key)
@@ -114,7 +130,7 @@ async def connect(given: ConnectOptions) -> None:
     given.output.report(
         _feed_facts(queries, found) | {"url": url, "result": asdict(result)},
         *_content_lines(queries, found),
-        _changes_line(result),
+        _changes_line(result, found),
         *_connected_lines(url, settings),
     )
 
@@ -128,13 +144,17 @@ async def feed(given: FeedOptions) -> None:
     dsn, leader = await _production(settings)
     queries, found = await _read(given, dsn)
     result = await _send(given, client, SendingSite(settings.system.name, leader.epoch), found)
+    if found.orders_failure:
+        raise _without_orders(found.orders_failure)
     facts = _feed_facts(queries, found) | {"url": client.url, "result": asdict(result)}
-    given.output.report(facts, *_content_lines(queries, found), _changes_line(result))
+    given.output.report(facts, *_content_lines(queries, found), _changes_line(result, found))
 
 
 async def _preview(given: FeedOptions, settings: Settings) -> None:
     _, active = await active_primary(Home(settings.folder, settings), _STORES_TIMEOUT_S)
     queries, found = await _read(given, (active or primary_of(settings)).dsn)
+    if found.orders_failure:
+        raise found.orders_failure
     facts = _feed_facts(queries, found) | {"dry_run": True, "examples": found.examples}
     given.output.report(facts, *_content_lines(queries, found), *_example_lines(found), "Nothing was sent.")
 
@@ -179,11 +199,16 @@ async def _read(given: _Given, dsn: str) -> tuple[Queries, Feed]:
     settings, desk = given.settings, given.settings.desk
     database = desk.database or database_name(settings.crm.dsn if settings.crm else settings.system.dsn)
     crm = installed_crm()
-    queries = await choose_queries(dsn, database, desk.customers, desk.orders, crm.desk_preset if crm else None)
-    if superuser := _superuser(given):
-        texts = [each for each in (queries.customers, queries.orders) if each]
-        for name, text in zip(("customers", "orders"), texts, strict=False):
-            await check_query(dsn, database, name, text)
+    of_crm = crm.desk_preset if crm else None
+    superuser = _superuser(given)
+    queries = await choose_queries(dsn, database, desk.customers, desk.orders, of_crm, may_grant=superuser is not None)
+    if superuser:
+        await check_query(dsn, database, "customers", queries.customers)
+        texts = [queries.customers]
+        if queries.orders:
+            with suppress(ThreefoldError):  # read_feed meets the same failure, and still reads the customers
+                await check_query(dsn, database, "orders", queries.orders)
+                texts.append(queries.orders)
         await superuser.allow_lookup(ExistingPrimary(dsn), database, texts, "feed the desk")
     given.output.note(escape(f"reading the customers and orders in {database}"))
     return queries, await read_feed(dsn, queries, SystemClock().now().date())
@@ -199,10 +224,20 @@ def _superuser(given: _Given) -> Administrator | None:
     return own
 
 
+def _without_orders(failure: ThreefoldError) -> ThreefoldError:
+    """Add to a failure of the orders that the rest of the feed has arrived."""
+    kind = BadInput if isinstance(failure, BadInput) else Unavailable
+    return kind(f"the customers were sent, but {failure.message}", hint=failure.hint)
+
+
 async def _send(given: _Given, client: DeskClient, sender: SendingSite, found: Feed) -> FeedResult:
     """Send a feed, and ask on a terminal if it would remove or block many. Raises Refused without that consent."""
     given.output.note(f"updating the desk at {client.url}")
-    result = await client.feed(sender, found.digest, found.body(), is_agreed=given.yes)
+    failure = ""
+    if found.orders_failure:
+        error = _without_orders(found.orders_failure)
+        failure = f"{error.message[:_MAX_FAILURE]}; hint: {error.hint}"  # as a heartbeat has it
+    result = await client.feed(sender, found.digest, found.body(), is_agreed=given.yes, failure=failure)
     if not result.question:
         return result
     answer = dialogue_of_process().ask(f"The feed would {result.question}.\nIs that right? [y/N]")
@@ -212,4 +247,4 @@ async def _send(given: _Given, client: DeskClient, sender: SendingSite, found: F
             f"the feed would {result.question}, so it was held back",
             hint=f"look at `threefold desk feed --dry-run`; if that is right: threefold desk {command} --yes",
         )
-    return await client.feed(sender, found.digest, found.body(), is_agreed=True)
+    return await client.feed(sender, found.digest, found.body(), is_agreed=True, failure=failure)

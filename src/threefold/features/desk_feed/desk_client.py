@@ -47,9 +47,14 @@ class DeskClient:
         body = json.dumps(asdict(heartbeat)).encode()
         return from_json(DeskState, await self._ask("POST", desk_protocol.HEARTBEAT_PATH, asdict(sender), body))
 
-    async def feed(self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult:
-        """Bring the desk up to date. The rows are only sent if its last feed had another digest."""
-        parameters = asdict(sender) | {"digest": digest, "is_agreed": is_agreed}
+    async def feed(
+        self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool, failure: str = ""
+    ) -> FeedResult:
+        """Bring the desk up to date. The rows are only sent if its last feed had another digest.
+
+        ``failure`` says why the feed lacks its orders. The desk then keeps reporting a failed feed.
+        """
+        parameters = asdict(sender) | {"digest": digest, "is_agreed": is_agreed, "failure": failure}
         answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, b"", _FEED_TIMEOUT_S)
         if answer.get("needs_rows"):
             answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, body, _FEED_TIMEOUT_S)

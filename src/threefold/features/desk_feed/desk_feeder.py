@@ -40,6 +40,7 @@ class DeskFeeder:
         self._pause_s = _POLL_S
         self._next_feed_at = -inf  # infinite while one runs
         self._failure = ""  # until the desk has heard it
+        self._left_out = 0  # as last logged
 
     async def run(self) -> None:
         """Run until cancelled. A change of [desk] needs no restart."""
@@ -79,6 +80,15 @@ class DeskFeeder:
             return None
         if self._failure == heartbeat.failure:
             self._failure = ""
+        if state.left_out and state.left_out != self._left_out:
+            hint = "`threefold desk feed --dry-run` says why"
+            log_event(
+                "the feed of the emergency desk leaves out invalid rows",
+                level="warning",
+                rows=state.left_out,
+                hint=hint,
+            )
+        self._left_out = state.left_out
         self._pause_s = state.heartbeat_every_s
         return state
 

@@ -2,8 +2,8 @@
 
 The queries are those of the settings, of the application's preset, or of our own CRM.
 
-The feed is complete before any of it is sent, so a query that fails halfway changes nothing. Only its compressed form
-stays in memory.
+The feed is complete before any of it is sent, so a query that fails halfway removes nothing. A failure of the orders
+still gives a feed, because it must not hold back a customer's opt-out. Only the compressed form stays in memory.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import json
 import zlib
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from typing import Any, Final
@@ -22,11 +23,11 @@ from psycopg import pq
 from psycopg.rows import dict_row
 
 from threefold.features.desk_feed import rows
-from threefold.features.desk_feed.rows import Record, wrong_query
+from threefold.features.desk_feed.rows import InvalidRowError, Record, wrong_query
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import first_line, size
-from threefold.kernel.protocols.desk_protocol import MAX_FEED_BYTES, MAX_ROWS
+from threefold.kernel.protocols.desk_protocol import LEFT_OUT, MAX_FEED_BYTES, MAX_ROWS, ORDERS_INCOMPLETE
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import primary_dsn
@@ -41,6 +42,12 @@ _SCHEMAS: Final = """
 SELECT nspname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p') AND relname = ANY(%s) GROUP BY 1 HAVING count(*) = %s ORDER BY 1
 """
+_IS_READABLE: Final = """
+SELECT has_column_privilege(c.oid, attnum, 'SELECT') AS is_readable
+FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace
+WHERE nspname = %s AND relname = %s AND attname = %s
+"""
+_MONEY_OID: Final = 790
 
 _Connection = psycopg.AsyncConnection[dict[str, Any]]
 
@@ -55,21 +62,33 @@ SET LOCAL statement_timeout = '5min'; SET LOCAL lock_timeout = '10s'; SET LOCAL 
 
 @dataclass(frozen=True, slots=True)
 class Queries:
-    """The queries of a feed. ``orders`` is "" if there is none. ``origin`` says where ``customers`` comes from."""
+    """The queries of a feed. ``orders`` is "" if there is none. ``origin`` says where ``customers`` comes from.
+
+    ``unread`` names a preset's optional columns that the queries leave out because the role may not read them.
+    """
 
     database: str
     origin: str
     customers: str
     orders: str
+    unread: tuple[str, ...] = ()
 
 
 async def choose_queries(
-    dsn: str, database: str, customers: str | None, orders: str | None, of_crm: Callable[[], Preset] | None
+    dsn: str,
+    database: str,
+    customers: str | None,
+    orders: str | None,
+    of_crm: Callable[[], Preset] | None,
+    *,
+    may_grant: bool = False,
 ) -> Queries:
     """Complete the queries of the settings with those of the database's application.
 
-    ``of_crm`` loads the preset of the included CRM, if that is installed. Raises BadInput, Unavailable.
+    ``of_crm`` loads the preset of the included CRM, if that is installed. With ``may_grant``, the caller gives the role
+    the rights that the queries need. Raises BadInput, Unavailable.
     """
+    unread: tuple[str, ...] = ()
     async with read_only_session(dsn, dbname=database, application_name=SESSION) as sql:
         application = await application_in(sql, database)
         preset = application.preset if application else None
@@ -78,20 +97,22 @@ async def choose_queries(
         origin = "the settings"
         if preset and not customers:
             origin = f"the preset for {preset.name}"
-            customers = await _first_that_fits(sql, preset.customers)
+            customers, unread = await _first_that_fits(sql, preset.customers, may_grant=may_grant)
         if preset and orders is None:
-            orders = await _first_that_fits(sql, preset.orders)
+            orders, _ = await _first_that_fits(sql, preset.orders, may_grant=may_grant)
     if not customers:
         raise BadInput(
             f"no preset has a query for the customers in the database {database}",
             hint="add your own to the settings, as docs/reference/desk.md describes:\n"
             f'  [desk]\n  database = "{database}"\n  {_EXAMPLE}',
         )
-    return Queries(database, origin, customers, (orders or "").strip())
+    return Queries(database, origin, customers, (orders or "").strip(), unread)
 
 
-async def _first_that_fits(sql: SqlLink, candidates: Sequence[PresetQuery]) -> str:
-    """Return the first query whose tables exist, for their schema; "" if there is none. Raises BadInput."""
+async def _first_that_fits(
+    sql: SqlLink, candidates: Sequence[PresetQuery], *, may_grant: bool
+) -> tuple[str, tuple[str, ...]]:
+    """Return the first query whose tables exist, or "", and its unread columns. Raises BadInput."""
     for each in candidates:
         schemas = [row["nspname"] for row in await sql.rows(_SCHEMAS, list(each.tables), len(each.tables))]
         if "public" in schemas:
@@ -102,8 +123,25 @@ async def _first_that_fits(sql: SqlLink, candidates: Sequence[PresetQuery]) -> s
                 hint="set customers and orders in [desk] for one of them: docs/reference/desk.md",
             )
         if schemas:
-            return each.query.replace("{schema}", identifier(schemas[0]))
-    return ""
+            return await _for_schema(sql, each, schemas[0], may_grant=may_grant)
+    return "", ()
+
+
+async def _for_schema(
+    sql: SqlLink, chosen: PresetQuery, schema: str, *, may_grant: bool
+) -> tuple[str, tuple[str, ...]]:
+    """Fill in a query's schema, and put NULL for each optional column that is missing or that the role may not read."""
+    query = chosen.query.replace("{schema}", identifier(schema))
+    unread = []
+    for reference, table in chosen.optional_columns.items():
+        column = reference.partition(".")[2].strip('"')
+        found = await sql.rows(_IS_READABLE, schema, table, column)
+        if found and (may_grant or found[0]["is_readable"]):
+            continue
+        query = query.replace(reference, "NULL")
+        if found:
+            unread.append(f"{table}.{column}")
+    return query, tuple(unread)
 
 
 class Feed:
@@ -113,6 +151,10 @@ class Feed:
         self.counts = dict.fromkeys(
             ("customers", "without_email", "blocked", "erased", "orders", "without_date", "orders_left_out"), 0
         )
+        self.counts |= {"invalid_customers": 0, "invalid_orders": 0}  # the latter are among orders_left_out
+        self.invalid: list[Record] = []  # the first of each query, with the reason
+        self.has_opt_out_in_invalid_row = False
+        self.orders_failure: ThreefoldError | None = None
         self.cents: Counter[str] = Counter()  # of the orders, by currency
         self.examples: dict[str, list[Record]] = {"customers": [], "orders": []}
         self._hash = hashlib.sha256()
@@ -149,29 +191,57 @@ class Feed:
         self.counts["without_date"] += record["date"] is None
         self.cents[record["currency"]] += record["cents"]
 
-    def _add(self, query: str, record: Record) -> None:
-        text = json.dumps({"of": query, **record}, ensure_ascii=False, separators=(",", ":"))
+    def add_invalid(self, query: str, mark: Record, reason: str) -> None:
+        self._add(LEFT_OUT, mark)
+        self.counts[f"invalid_{query}"] += 1
+        self.counts["orders_left_out"] += query == "orders"
+        self.has_opt_out_in_invalid_row |= "blocked" in mark or "erased" in mark
+        if self.counts[f"invalid_{query}"] <= _EXAMPLES:
+            self.invalid.append({"query": query, "id": mark.get("id"), "reason": reason})
+
+    def add_orders_failure(self, failure: ThreefoldError) -> None:
+        self._add(ORDERS_INCOMPLETE, {})
+        self.orders_failure = failure
+
+    def _add(self, kind: str, record: Record) -> None:
+        text = json.dumps({"of": kind, **record}, ensure_ascii=False, separators=(",", ":"))
         line = f"{text}\n".encode(errors="replace")
         self._hash.update(line)
         self._body += self._compressor.compress(line)
-        if len(self.examples[query]) < _EXAMPLES:
-            self.examples[query].append(record)
+        if kind in self.examples and len(self.examples[kind]) < _EXAMPLES:
+            self.examples[kind].append(record)
 
 
 async def read_feed(dsn: str, queries: Queries, today: date) -> Feed:
-    """Run the queries on the primary of ``dsn``. Raises BadInput for a wrong query, and Unavailable."""
+    """Run the queries on the primary of ``dsn``. Raises BadInput or Unavailable if the customers cannot be read."""
     feed = Feed()
     async with await _connect(dsn, queries.database) as connection:
-        async for row in _rows_of(connection, "customers", queries.customers):
-            feed.add_customer(rows.customer_of(row))
-        if queries.orders:
-            async for row in _rows_of(connection, "orders", queries.orders):
+        await _read_into(feed, connection, "customers", queries.customers, today)
+        try:
+            if queries.orders:
+                await _read_into(feed, connection, "orders", queries.orders, today)
+        except ThreefoldError as error:
+            feed.add_orders_failure(error)
+        with suppress(psycopg.OperationalError):  # the orders have failed because the session has ended
+            await connection.rollback()
+
+    if feed.counts["customers"] or feed.counts["erased"] or feed.has_opt_out_in_invalid_row:
+        return feed
+    if feed.counts["invalid_customers"]:
+        raise wrong_query("customers", f"returns no valid row: {feed.invalid[0]['reason']}")
+    hint = "an empty feed is not sent; check `database` and `customers` in [desk]"
+    raise wrong_query("customers", f"returns no row in the database {queries.database}", hint)
+
+
+async def _read_into(feed: Feed, connection: _Connection, name: str, query: str, today: date) -> None:
+    async for row in _rows_of(connection, name, query):
+        try:
+            if name == "customers":
+                feed.add_customer(rows.customer_of(row))
+            else:
                 feed.add_order(rows.order_of(row, today))
-        await connection.rollback()
-    if not feed.counts["customers"] + feed.counts["erased"]:
-        hint = "an empty feed is not sent; check `database` and `customers` in [desk]"
-        raise wrong_query("customers", f"returns no row in the database {queries.database}", hint)
-    return feed
+        except InvalidRowError as error:
+            feed.add_invalid(name, rows.mark_for(name, row), str(error))
 
 
 async def check_query(dsn: str, database: str, name: str, query: str) -> None:
@@ -202,7 +272,7 @@ async def _connect(dsn: str, database: str) -> _Connection:
 
 async def _rows_of(connection: _Connection, name: str, query: str) -> AsyncIterator[dict[str, Any]]:
     """Yield the rows of a query by their ids, so that the same rows give the same digest."""
-    previous, count = None, 0
+    count = 0
     try:
         statement = _statement(connection, name, query)
         # The cursor of psycopg cannot send a query with other letters than ASCII's to a database in SQL_ASCII.
@@ -212,8 +282,6 @@ async def _rows_of(connection: _Connection, name: str, query: str) -> AsyncItera
             if count > MAX_ROWS:
                 raise wrong_query(name, f"returns more than {MAX_ROWS:,} rows", "limit it with WHERE")
             for row in batch:
-                rows.check_id(name, row["id"], previous)
-                previous = row["id"]
                 yield row
     except psycopg.Error as error:
         raise _failure(name, error) from None
@@ -229,8 +297,15 @@ def _statement(connection: _Connection, name: str, query: str) -> str:
     described = connection.pgconn.describe_prepared(b"")
     columns = [(described.fname(number) or b"").decode(errors="replace") for number in range(described.nfields)]
     rows.check_columns(name, columns)
-    converted = ", ".join(f"q.{each}::{rows.COLUMNS[name][each]} AS {each}" for each in columns)
-    return f'SELECT {converted} FROM {source} ORDER BY q.id::text COLLATE "C"'  # noqa: S608 - the user's own query
+
+    # All values come as text, because a cast would fail the query for one bad row. The text of money has a symbol.
+    selected = []
+    for number, column in enumerate(columns):
+        cast = "numeric::text" if described.ftype(number) == _MONEY_OID else "text"
+        selected.append(f"q.{column}::{cast} AS {column}")
+    key = 'q.id::text COLLATE "C"'
+    selected.append(f"count(*) OVER (PARTITION BY {key}) > 1 AS {rows.SHARES_ID}")
+    return f"SELECT {', '.join(selected)} FROM {source} ORDER BY {key}"  # noqa: S608 - the user's own query
 
 
 def _failure(name: str, error: psycopg.Error) -> ThreefoldError:

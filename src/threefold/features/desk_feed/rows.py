@@ -1,7 +1,7 @@
 """Converts the rows of the two queries into the records that the desk gets. Pure.
 
-An unusable address or amount is left out and counted, because every real list has some. A value that shows a wrong
-query fails the feed instead.
+Every real list has some bad values, so none of them fails the feed. An unusable address is dropped, and a text is cut
+to its limit. A row without a usable id, flag, amount, currency or date is invalid; the desk gets only its mark.
 """
 
 from __future__ import annotations
@@ -10,27 +10,37 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import date, timedelta
-from decimal import ROUND_HALF_UP, Decimal
+from decimal import ROUND_HALF_UP, Decimal, InvalidOperation
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import plain_blanks
-from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
+from threefold.kernel.protocols.desk_protocol import MAX_CENTS, ORDER_DAYS, mark_of
 
 Record = dict[str, Any]
 
-# The type to which PostgreSQL converts each column.
 COLUMNS: Final = {
-    "customers": dict.fromkeys(("id", "name", "email", "phone", "company", "language", "city", "country"), "text")
-    | dict.fromkeys(("blocked", "erased"), "text::boolean"),
-    "orders": {"id": "text", "customer_id": "text", "amount": "numeric", "currency": "text", "date": "text"},
+    "customers": (
+        *("id", "name", "email", "phone", "other_phones", "company", "language", "city", "country"),
+        *("blocked", "erased"),
+    ),
+    "orders": ("id", "customer_id", "amount", "currency", "date"),
 }
+SHARES_ID: Final = "shares_id"  # a further column of each row: whether another row has the same id
 _REQUIRED: Final = {"customers": ("id", "name", "email"), "orders": ("id", "amount", "currency", "date")}
 _MAX_TEXT: Final = 200
 _MAX_PHONE: Final = 40
-_MAX_AMOUNT: Final = 10**13
+_MAX_OTHER_PHONES: Final = 20
+_TRUE: Final = frozenset({"true", "t", "yes", "y", "on", "1"})
+_FALSE: Final = frozenset({"false", "f", "no", "n", "off", "0", ""})
 _ADDRESS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~.-]{1,64}@(?:[\w-]{1,63}\.){1,10}[\w-]{1,63}")
+# The first of several addresses. After a blank, another address must follow: "ida@example.co m" is a typing error.
+_FIRST_ADDRESS: Final = re.compile(rf"['\"]?(?:mailto:)?({_ADDRESS.pattern})['\"]?(?: ?[,;(]|[ /|]+[^<]*[^< ]@|$)")
 _BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
+
+
+class InvalidRowError(ValueError):
+    """A row cannot be sent. The text says why."""
 
 
 def wrong_query(query: str, problem: str, hint: str = "") -> BadInput:
@@ -51,23 +61,42 @@ def check_columns(query: str, names: Sequence[str]) -> None:
             raise wrong_query(query, f"lacks the column {name}", hint)
 
 
-def check_id(query: str, found: str | None, previous: str | None) -> None:
-    """Check the id of a row, in a result that is sorted by id. Raises BadInput."""
-    hint = "each row needs an id of its own that never changes, such as the primary key"
-    if not found:
-        raise wrong_query(query, "has a row without an id", hint)
-    if len(found) > _MAX_TEXT:
-        raise wrong_query(query, f"has an id of more than {_MAX_TEXT} characters", hint)
-    if found == previous:
-        raise wrong_query(query, f"has the id {found!r} twice", hint)
-
-
 def customer_of(row: Mapping[str, Any]) -> Record:
-    """Build a customer's record, without its empty fields. Of an erased customer, only the id is sent."""
-    if row.get("erased"):
+    """Build a customer's record. Of an erased customer, only the id is sent. Raises InvalidRowError."""
+    _check_id(row)
+    record = _readable_fields(row)
+    if "erased" in record:
         return {"id": row["id"], "erased": True}
+    for name in ("blocked", "erased"):
+        if _line(row.get(name)).lower() not in _TRUE | _FALSE:
+            raise InvalidRowError(f"{name} is {row[name][:40]!r}, not true or false")
+    return record
+
+
+def mark_for(query: str, row: Mapping[str, Any]) -> Record:
+    """Build what the desk gets instead of an invalid row."""
+    record = _readable_fields(row) if query == "customers" else {"id": row["id"]}
+    if not _is_id(row["id"]):
+        record.pop("id", None)
+    return mark_of(query, record)
+
+
+def _is_id(text: str | None) -> bool:
+    return 0 < len(text or "") <= _MAX_TEXT
+
+
+def _check_id(row: Mapping[str, Any]) -> None:
+    if not _is_id(row["id"]):
+        raise InvalidRowError(f"the id is empty, or has more than {_MAX_TEXT} characters")
+    if row[SHARES_ID]:
+        raise InvalidRowError("another row has the same id")
+
+
+def _readable_fields(row: Mapping[str, Any]) -> Record:
+    """Return a customer's fields, without those that are empty or unusable."""
     email = _address_in(_line(row["email"], 1000))
-    phone = _line(row.get("phone"), _MAX_PHONE)
+    numbers = [_line(each, _MAX_PHONE) for each in (row.get("phone"), *(row.get("other_phones") or "").split(";"))]
+    phone, *other_phones = list(dict.fromkeys(filter(None, numbers))) or [""]
     company = _line(row.get("company"))
     language = re.split("[-_@]", _line(row.get("language")).lower())[0]
     country = _line(row.get("country")).upper()
@@ -76,26 +105,29 @@ def customer_of(row: Mapping[str, Any]) -> Record:
         "name": _line(row["name"]) or company or email or phone or "Unknown sender",
         "email": email,
         "phone": phone,
+        "other_phones": "; ".join(other_phones[:_MAX_OTHER_PHONES]),
         "company": company,
         "language": language if re.fullmatch("[a-z]{2,3}", language) else "",
         "city": _line(row.get("city")),
         "country": country if re.fullmatch("[A-Z]{2}", country) else "",
-        "blocked": row.get("blocked"),
+        "blocked": _line(row.get("blocked")).lower() in _TRUE,
+        "erased": _line(row.get("erased")).lower() in _TRUE,
     }
     return {name: value for name, value in record.items() if value}
 
 
 def order_of(row: Mapping[str, Any], today: date) -> Record | None:
-    """Build an order's record, or return None if it is too old or has no usable amount. Raises BadInput."""
-    amount: Decimal = row["amount"] or Decimal(0)
-    is_usable = amount.is_finite() and 0 < amount < _MAX_AMOUNT
+    """Build an order's record, or return None if it is too old or has no positive amount. Raises InvalidRowError."""
     day = _day_of(row["date"] or "")
-    if not is_usable or (day is not None and day < today - timedelta(days=ORDER_DAYS)):
+    if day is not None and day < today - timedelta(days=ORDER_DAYS):
         return None
+    amount = _amount_of(row["amount"] or "0")
+    if amount <= 0:
+        return None
+    _check_id(row)
     currency = _line(row["currency"]).upper()
     if not re.fullmatch("[A-Z]{3}", currency):
-        hint = "return a code of three letters, as in: 'EUR' AS currency"
-        raise wrong_query("orders", f"has the currency {currency!r} for the id {row['id']!r}", hint)
+        raise InvalidRowError(f"the currency is {currency[:40]!r}, not a code such as EUR")
     return {
         "id": row["id"],
         "customer_id": row.get("customer_id"),
@@ -114,10 +146,18 @@ def _address_in(text: str) -> str:
 
     A part of a mistyped address could be a stranger's, so ``ida lind@example.com`` gives none.
     """
-    in_brackets = re.search("<([^<>]*)>", text)
-    first = in_brackets[1] if in_brackets else re.split("[,;]", text)[0]
-    first = first.strip(" '\"").removeprefix("mailto:")
-    return first if len(first) <= _MAX_TEXT and _ADDRESS.fullmatch(first) else ""
+    found = _FIRST_ADDRESS.match(text)
+    if found is None and (in_brackets := re.search("<([^<>]*)>", text)):
+        found = _FIRST_ADDRESS.match(in_brackets[1].strip())
+    return found[1] if found and len(found[1]) <= _MAX_TEXT else ""
+
+
+def _amount_of(text: str) -> Decimal:
+    with suppress(InvalidOperation):
+        amount = Decimal(text)
+        if amount.is_finite() and amount < MAX_CENTS // 100:
+            return amount
+    raise InvalidRowError(f"the amount is {text[:40]!r}, not a number below {MAX_CENTS // 100:,}")
 
 
 def _day_of(text: str) -> date | None:
@@ -127,5 +167,4 @@ def _day_of(text: str) -> date | None:
     with suppress(ValueError):
         if re.match(r"\d{4}-\d\d-\d\d", text):
             return date.fromisoformat(text[:10])
-    hint = "return a date or a timestamp, as in: to_date(ordered, 'DD/MM/YYYY') AS date"
-    raise wrong_query("orders", f"has the date {text[:40]!r}", hint)
+    raise InvalidRowError(f"the date is {text[:40]!r}, not a date such as 2026-04-03")

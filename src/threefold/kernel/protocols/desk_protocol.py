@@ -5,8 +5,9 @@ docs/reference/desk.md describes the requests. The two may run different release
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 PREFIX: Final = "/feed/"
 STATE_PATH: Final = f"{PREFIX}state"
@@ -15,8 +16,20 @@ ROWS_PATH: Final = f"{PREFIX}rows"
 MAX_ROWS: Final = 1_000_000  # of each query
 ORDER_DAYS: Final = 730  # older orders are not sent
 MAX_FEED_BYTES: Final = 64 * 2**20  # compressed
+MAX_CENTS: Final = 10**15
+# The field "of" of a feed's line is "customers", "orders", or one of these.
+LEFT_OUT: Final = "left_out"  # the mark of an invalid row
+ORDERS_INCOMPLETE: Final = "orders_incomplete"  # the query has failed, so an order that is missing is not gone
 _INTERVALS_UNTIL_OLD: Final = 3
 _MIN_OLD_S: Final = 600.0
+
+
+def mark_of(query: str, record: Mapping[str, Any]) -> dict[str, Any]:
+    """Return what a feed says of an invalid row: enough to keep the desk's copy, and to block or erase the person."""
+    names = ["id", "blocked", "erased"]
+    if not (record.get("erased") and "id" in record):
+        names += ["name", "email", "phone"]
+    return {"query": query} | {name: record[name] for name in names if name in record}
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +72,7 @@ class DeskState:
     fed_at: float = 0.0
     feed_every_s: float = 3600.0
     failure: str = ""
+    left_out: int = 0  # the invalid rows of the last feed
 
     @property
     def feed_age_s(self) -> float:
@@ -74,7 +88,7 @@ class DeskState:
 
 @dataclass(frozen=True, slots=True)
 class FeedResult:
-    """What a feed has changed at the desk. All numbers but ``orders_changed`` count customers.
+    """What a feed has changed at the desk. All numbers but ``orders_changed`` and ``left_out`` count customers.
 
     ``question`` completes "the feed would", if it removes or blocks so many that a person has to agree first.
     """
@@ -87,3 +101,4 @@ class FeedResult:
     kept_out: int = 0  # the desk has erased them, and the application has not
     orders_changed: int = 0
     question: str = ""
+    left_out: int = 0  # invalid rows of both queries, including those that the site has marked

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import tomllib
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import Literal
@@ -41,10 +41,14 @@ class PresetQuery:
 
     An application has several if its tables depend on its modules. The first whose tables all exist in one schema
     applies, and ``{schema}`` stands for that schema. It can differ from the schema that identifies the application.
+
+    ``optional_columns`` maps a column as the query spells it, such as ``p.mobile``, to its table. NULL takes its place
+    if the application's version lacks it, or if the role got its rights from a release that did not read it.
     """
 
     tables: Collection[str]
     query: str
+    optional_columns: Mapping[str, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +60,7 @@ class Preset:
     source: str  # what was run or read
     tables: Collection[str]  # all of them in one schema identify the application
     files: tuple[PresetFiles, ...]
-    # Columns: id, name, email, phone; optionally company, language, city, country, blocked, erased.
+    # Columns: id, name, email, phone; optionally other_phones, company, language, city, country, blocked, erased.
     customers: tuple[PresetQuery, ...] = ()
     # Columns: id, customer_id, amount (without tax), currency, date.
     orders: tuple[PresetQuery, ...] = ()

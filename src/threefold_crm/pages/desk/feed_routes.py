@@ -35,6 +35,10 @@ async def heartbeat(request: Request, sender: _Sender, sent: SiteHeartbeat) -> d
 
 
 @router.post(desk_protocol.ROWS_PATH)
-async def rows(request: Request, sender: _Sender, digest: str, *, is_agreed: bool = False) -> dict[str, Any]:
-    result = await desk_of(request).take_feed(sender, digest, await request.body(), is_agreed=is_agreed)
+async def rows(
+    request: Request, sender: _Sender, digest: str, *, is_agreed: bool = False, failure: str = ""
+) -> dict[str, Any]:
+    result = await desk_of(request).take_feed(
+        sender, digest, await request.body(), is_agreed=is_agreed, failure=failure
+    )
     return {"desk": {"needs_rows": True} if result is None else asdict(result)}
