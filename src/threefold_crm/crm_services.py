@@ -51,6 +51,17 @@ class EdgeServices:
 
 
 @dataclass(frozen=True, slots=True)
+class Offers:
+    """Which optional parts the pages offer.
+
+    Only an emergency desk knows that one is missing. Any other CRM may leave its calls and its mail to another machine.
+    """
+
+    calls: bool = True  # calls can be moved
+    mailbox: bool = True  # incoming mail is read
+
+
+@dataclass(frozen=True, slots=True)
 class Services:
     live: ChangeHub
     erase: Callable[[Tx, UUID, str], Awaitable[Row]]  # with the contact and the reason
@@ -61,6 +72,7 @@ class Services:
     records: RecordsBackend | None = None  # None: no records service is configured
     console_url: str = ""  # without a secret, so it gives no access
     desk: SiteLink | None = None  # None: this CRM is no emergency desk
+    offers: Offers = Offers()
 
 
 def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None:
@@ -79,6 +91,11 @@ def services_of(request: Request) -> Services:
 def is_desk(request: Request) -> bool:
     services: Services | None = request.app.state.services
     return services is not None and services.desk is not None
+
+
+def offers_of(request: Request) -> Offers:
+    services: Services | None = request.app.state.services
+    return Offers() if services is None else services.offers
 
 
 def desk_of(request: Request) -> SiteLink:

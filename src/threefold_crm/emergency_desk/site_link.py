@@ -26,6 +26,7 @@ from threefold.kernel.output.words import moment
 from threefold.kernel.parsing.json_records import load_record
 from threefold.kernel.protocols.desk_protocol import DeskState, FeedResult, SendingSite, SiteHeartbeat
 from threefold_crm.emergency_desk import clearing, customer_feed
+from threefold_crm.emergency_desk.public_status import PublicFacts, PublicStatus, status_of
 from threefold_crm.model.crm_errors import Forbidden
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.incidents import incident_rows
@@ -61,7 +62,7 @@ async def is_silence_noted(connection: Connection, noticed_at: datetime) -> bool
 async def note_silence(tx: Tx, since: datetime, noticed_at: datetime) -> None:
     """Add the silence to each open incident that lacks it, and correct the times that no person has entered."""
     for incident in await _open_incidents(tx):
-        text = f"The site has been silent since {moment(since.replace(microsecond=0))}."
+        text = f"The company's server has not answered since {moment(since.replace(microsecond=0))}."
         began_at, restored_at = incident["began_at"], incident["restored_at"]
         if incident["began_by_default"] and since < began_at:
             began_at = since
@@ -77,9 +78,9 @@ async def note_silence(tx: Tx, since: datetime, noticed_at: datetime) -> None:
 async def note_return(tx: Tx, since: datetime, host: str, *, is_recovered: bool, was_silent: bool) -> None:
     """Add to each open incident that the database runs again, after its last heartbeat at ``since``."""
     for incident in await _open_incidents(tx):
-        text = f"The site reports again from {host}, and its database runs."
+        text = f"The server {host} answers again, and its database runs."
         if is_recovered:
-            text = f"The database was recovered or has failed over. The site reports again from {host}."
+            text = f"The database was recovered or has failed over. It runs on the server {host}."
         entry: Row = {"at": tx.now, "kind": "note"}
         # Without a silence, it may be a cluster's switch to a replica that has the same damage.
         ending = _ENDED_BY_RECOVERY if is_recovered and was_silent else _ENDED_BY_RETURN
@@ -120,6 +121,7 @@ class SiteLink:
         self.state = DeskState()
         with suppress(OSError, ValueError):  # the next heartbeat replaces it
             self.state = load_record(DeskState, deps.file.read_bytes())
+        self.public = PublicFacts(deps.database, deps.clock)
         self._quiet_since = deps.clock.monotonic()  # the desk's own downtime is no silence of the site
         self._changing = asyncio.Lock()
         self._feeding = asyncio.Lock()
@@ -128,6 +130,11 @@ class SiteLink:
     def heard_at(self) -> datetime:
         """Return the time of the last heartbeat."""
         return datetime.fromtimestamp(self.state.heard_at, UTC)
+
+    def public_status(self) -> PublicStatus:
+        """Return what customers are told, as of the last refresh of ``public``."""
+        silent_since = self.heard_at if self.state.is_silent else None
+        return status_of(self.public.incidents, silent_since, self.deps.clock.now())
 
     def check_key(self, authorization: str) -> None:
         """Check the Authorization header of a request. Raises Forbidden."""
@@ -159,8 +166,13 @@ class SiteLink:
             )
         return self.state
 
-    async def take_feed(self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool) -> FeedResult | None:
-        """Apply a feed. Returns None if ``body`` is empty, and the desk needs the rows. Raises ThreefoldError."""
+    async def take_feed(
+        self, sender: SendingSite, digest: str, body: bytes, *, is_agreed: bool, failure: str = ""
+    ) -> FeedResult | None:
+        """Apply a feed. Returns None if ``body`` is empty, and the desk needs the rows. Raises ThreefoldError.
+
+        ``failure`` says why the feed lacks its orders.
+        """
         async with self._feeding:
             self._admit(sender)
             self.require_changes()
@@ -176,8 +188,11 @@ class SiteLink:
                 async with self.deps.database.write(SYSTEM, _REASON) as tx:
                     await clearing.clear_gone(tx)
                     await customer_feed.mark_applied(tx, digest)
+            left_out = self.state.left_out if is_applied else result.left_out
             async with self._changing:
-                await self._save(fed_at=self.deps.clock.now().timestamp(), failure="")
+                await self._save(
+                    fed_at=self.deps.clock.now().timestamp(), failure=failure[:_MAX_TEXT], left_out=left_out
+                )
             return result
 
     def require_changes(self) -> None:
@@ -187,6 +202,7 @@ class SiteLink:
 
     async def watch(self) -> None:
         """Look for the site's silence, until cancelled."""
+        await self.public.refresh()  # for a first visitor who comes while the database is away
         while True:
             await self.deps.clock.sleep(_POLL_S)
             await self.look()

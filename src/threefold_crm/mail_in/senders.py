@@ -80,8 +80,8 @@ async def has_login(connection: Connection, contacts: list[UUID]) -> bool:
     return (await connection.execute(_LOGIN, [contacts])).rowcount > 0
 
 
-async def create_unconfirmed(tx: Tx, address: str, name: str) -> UUID:
-    values = {"full_name": name or address or _UNKNOWN, "email": address}
+async def create_unconfirmed(tx: Tx, address: str, name: str, phone: str = "") -> UUID:
+    values = {"full_name": name or address or _UNKNOWN, "email": address, "phone": phone}
     contact: UUID = (await records.make(tx, RECORD_TYPES["contacts"], values))["id"]
     tag = await related.find_tag(tx.connection, TAG)
     tag = tag or (await records.make(tx, RECORD_TYPES["tags"], {"name": TAG}))["id"]

@@ -15,6 +15,7 @@ from email.header import Header
 from email.message import EmailMessage
 from email.utils import format_datetime
 from html import escape
+from itertools import chain, starmap
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -22,6 +23,7 @@ import idna
 
 from threefold.kernel.errors import BadInput
 from threefold_crm.mail_out import attempts, identifiers
+from threefold_crm.model.customer_words import CustomerWords
 
 _POLICY: Final = policy.SMTP.clone(cte_type="7bit", refold_source="none")
 _ADDRESS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~.-]{1,64}@[\w.-]{1,253}")
@@ -37,10 +39,6 @@ OPT_OUT_FOOTER: Final = (
     'You can reply to this e-mail. To get no more notices like this one, reply "unsubscribe" or ',
     "opt out here",
 )
-# A reply may not reach an emergency desk: the company's mailbox can be at the lost site.
-_REPORT_LEAD: Final = "Whenever our service is interrupted, you can report an issue here: "
-_DESK_OPT_OUT: Final = ("To get no more notices like this one, ", "opt out here")
-DESK_FOOTER: Final = f"{_REPORT_LEAD}(the desk's form). {''.join(_DESK_OPT_OUT)}"  # for the preview
 _COPY_FOOTER: Final = "This is a copy of our answer to a customer. If you reply, the customer can read your reply."
 _FOOTERS: Final = {"notification": ("", "Open it in the CRM"), attempts.OUTREACH: OPT_OUT_FOOTER}
 _HTML: Final = """<!doctype html>
@@ -58,7 +56,8 @@ class Identity:
     name: str
     public_url: str
     subaddress: bool = False
-    report_path: str = ""  # of an emergency desk's public form, which each notice names
+    report_path: str = ""  # of an emergency desk's public page, which each e-mail to a customer names
+    reads_mailbox: bool = True  # False: a reply goes to the company's mailbox, which can be at the lost site
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +133,7 @@ def _headers(mail: Mapping[str, Any], identity: Identity, recipient: str, messag
         "Message-ID": message_id,
         attempts.ID_HEADER: message_id,
     }
-    if token and identity.subaddress:
+    if token and identity.subaddress and identity.reads_mailbox:
         headers["Reply-To"] = _mailbox(identity.name, identity.address.replace("@", f"+{token}@"))
     if mail["thread"]:
         headers |= {"In-Reply-To": mail["thread"][-1], "References": "\n ".join(mail["thread"])}
@@ -168,7 +167,7 @@ def _opt_out_headers(link: str, identity: Identity) -> dict[str, str]:
     url = identity.public_url.rstrip("/") + link
     mailto = f"mailto:{quote(identity.address, safe='@')}?subject=unsubscribe%20{link.rpartition('/')[2]}"
     one_click = {"List-Unsubscribe-Post": "List-Unsubscribe=One-Click"} if url.startswith("https:") else {}
-    return {"List-Unsubscribe": f"<{url}>,\n <{mailto}>", **one_click}
+    return {"List-Unsubscribe": f"<{url}>,\n <{mailto}>" if identity.reads_mailbox else f"<{url}>", **one_click}
 
 
 def _sender_name(author: str, company: str) -> str:
@@ -205,20 +204,46 @@ def _mailbox(name: str, address: str) -> str:
 
 def _bodies(mail: Mapping[str, Any], identity: Identity) -> tuple[str, str]:
     text: str = mail["body"].strip()
+    if identity.report_path and mail["purpose"] != "notification":
+        footer = _desk_footer(mail, identity)
+        plain = "\n".join(filter(None, chain.from_iterable(footer)))
+        return f"{text}\n\n-- \n{plain}\n", _HTML.format(text=_as_html(text), link="".join(starmap(_small, footer)))
     if mail["purpose"] == "copy":
         text += f"\n\n-- \n{_COPY_FOOTER}"
-    html = escape(text).replace("\r\n", "\n").replace("\n", "<br>")
+    html = _as_html(text)
     lead, label = _FOOTERS.get(mail["purpose"], _CUSTOMER_FOOTER)
-    if mail["purpose"] == attempts.OUTREACH and identity.report_path:
-        lead, label = _DESK_OPT_OUT
-        form = identity.public_url.rstrip("/") + identity.report_path
-        text += f"\n\n{_REPORT_LEAD}{form}"
-        html += f'<br><br>{_REPORT_LEAD}<a href="{escape(form)}">{escape(form)}</a>'
     if not mail["link"]:
         return text + "\n", _HTML.format(text=html, link="")
     url = identity.public_url.rstrip("/") + mail["link"]
     link = f'\n<p style="font-size: small">{lead}<a href="{escape(url)}">{label}</a></p>'
     return f"{text}\n\n-- \n{lead}{label}:\n{url}\n", _HTML.format(text=html, link=link)
+
+
+def _desk_footer(mail: Mapping[str, Any], identity: Identity) -> list[tuple[str, str]]:
+    """Return the lines below an emergency desk's e-mail to a customer, each with its link or an empty one.
+
+    They never link to the issue, because the customers of a desk have no login.
+    """
+    words = CustomerWords(mail["customer_words"])
+    base = identity.public_url.rstrip("/")
+    lines = [
+        (words.reply_line(reads_mailbox=identity.reads_mailbox), ""),
+        (words.text("footer_status"), base + identity.report_path),
+    ]
+    if mail["purpose"] == "copy":
+        lines.insert(0, (words.text("footer_copy"), ""))
+    if mail["purpose"] == attempts.OUTREACH:
+        lines.append((words.text("footer_opt_out"), base + mail["link"]))
+    return lines
+
+
+def _as_html(text: str) -> str:
+    return escape(text).replace("\r\n", "\n").replace("\n", "<br>")
+
+
+def _small(text: str, url: str) -> str:
+    link = f' <a href="{escape(url)}">{escape(url)}</a>' if url else ""
+    return f'\n<p style="font-size: small">{_as_html(text)}{link}</p>'
 
 
 def _attachment_type(media_type: str) -> tuple[str, str]:

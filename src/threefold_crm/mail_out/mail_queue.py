@@ -8,11 +8,11 @@ from uuid import UUID
 
 from threefold_crm.mail_out import attempts, identifiers, outreach_mail, threads
 from threefold_crm.mail_out.threads import CaseKey
+from threefold_crm.model.customer_words import CustomerWords
 from threefold_crm.request_context import Connection, RecordChange, Row, Tx
 
 LIVE_KIND: Final = "mail"  # the kind of the live events about outgoing mail
 MAX_ERROR: Final = 500
-_RECEIPT: Final = "Thank you for your message. We have received it and will answer as soon as we can."
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +80,8 @@ async def send_receipt(tx: Tx, kind: str, case: Row) -> None:
     if customer["email"]:
         address, name, key = customer["email"], customer["full_name"], (kind, case["id"])
         link, subject = f"/cases/{kind}/{case['id']}", identifiers.with_number(case["subject"], case["number"])
-        await enqueue(tx, Letter("receipt", address, name, subject, _RECEIPT, link, key, case["contact_id"]))
+        text = (await customer_words(tx.connection)).text("receipt")
+        await enqueue(tx, Letter("receipt", address, name, subject, text, link, key, case["contact_id"]))
 
 
 async def describe_answer(tx: Tx, interaction: Row) -> str:
@@ -109,6 +110,12 @@ async def mark_bounced(tx: Tx, message_id: str, reason: str) -> bool:
     )
     tx.changed.add(RecordChange(LIVE_KIND, own[0]))
     return await threads.is_own(tx.connection, message_id)
+
+
+async def customer_words(connection: Connection) -> CustomerWords:
+    """Read the texts for customers, which the company can replace at an emergency desk."""
+    (row,) = await (await connection.execute("SELECT customer_words FROM crm.settings")).fetchall()
+    return CustomerWords(row["customer_words"])
 
 
 async def customer_of(connection: Connection, contact: UUID) -> Row:

@@ -69,7 +69,7 @@ async def expire(tx: Tx) -> None:
 
 
 async def lease(tx: Tx, duration: timedelta, *, outreach: bool = False, paused: bool = False) -> Row | None:
-    """The next due message, with its token. Other senders pass over it for ``duration``.
+    """The next due message, with its token and the company's words. Other senders pass over it for ``duration``.
 
     The lease only avoids double work. `claim` decides, so this commit does not wait for the stores.
     ``paused``: held messages come last, because only another message shows whether the account is refused.
@@ -222,6 +222,7 @@ _LEASE: Final = """
         WHERE state = 'waiting' AND due_at <= now() AND expires_at > now() AND {which}
         ORDER BY {first} due_at, id LIMIT 1 FOR UPDATE SKIP LOCKED)
     RETURNING m.*, (SELECT token FROM crm.mail_tokens t WHERE t.case_id = m.case_id),
+        (SELECT customer_words FROM crm.settings),
         (SELECT json_agg(json_build_array(o.purpose, o.to_name, o.to_address) ORDER BY o.to_address)
          FROM crm.outgoing_mail o
          WHERE o.interaction_id = m.interaction_id AND o.state <> 'cancelled' AND o.contact_id IN (

@@ -93,8 +93,16 @@ AGREEMENT: Final = EventType(
     "{count} agreements of the plan end soon",
     Channels(by_mail=True),
 )
+REPORT: Final = EventType(
+    "report",
+    "A customer's report waits at the emergency desk (administrators only)",
+    "A new report waits at the emergency desk",
+    "{count} new reports wait at the emergency desk",
+    Channels(by_mail=True),
+)
 EVENT_TYPES: Final = {
-    each.name: each for each in (MENTION, ASSIGNED, CUSTOMER, ANSWER, NOTE, STATUS, ESCALATED, UNASSIGNED, AGREEMENT)
+    each.name: each
+    for each in (MENTION, ASSIGNED, CUSTOMER, ANSWER, NOTE, STATUS, ESCALATED, UNASSIGNED, AGREEMENT, REPORT)
 }
 
 
@@ -110,6 +118,8 @@ def link(event: EventType, kind: str, record: object, user: object) -> str:
         return "/plan/agreements"
     if record is not None:
         return f"/records/{kind}/{record}"
+    if event is REPORT:
+        return "/desk"
     if event is ASSIGNED:
         return f"/records/{kind}?assignee_id={user}"
     return "/queue?show=unassigned" if event is UNASSIGNED else f"/records/{kind}"

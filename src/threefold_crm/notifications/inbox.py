@@ -211,6 +211,12 @@ async def colleagues(connection: Connection) -> dict[UUID, str]:
     return {row["id"]: row["full_name"] for row in await cursor.fetchall()}
 
 
+async def administrators(connection: Connection) -> list[UUID]:
+    """Return the active administrators, also those who have not enrolled a device yet."""
+    query = "SELECT id FROM crm.users WHERE role = 'administrator' AND active AND deleted_at IS NULL"
+    return [row["id"] for row in await (await connection.execute(query)).fetchall()]
+
+
 _COUNT: Final = """
     SELECT count(*) FROM (SELECT FROM crm.notifications WHERE user_id = %s AND on_page AND read_at IS NULL LIMIT %s) n
 """

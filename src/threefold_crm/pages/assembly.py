@@ -12,8 +12,11 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
+from threefold_crm.crm_services import is_desk
+from threefold_crm.emergency_desk.issues import REPORT_PATH
 from threefold_crm.model.serving_site import ServingSite
 from threefold_crm.pages import admin, app_pages, customer, desk, employee, live, operating_pages, readiness
+from threefold_crm.pages.desk import report_form
 from threefold_crm.pages.rendering import ENVIRONMENT, render
 
 router = APIRouter(include_in_schema=False)
@@ -39,11 +42,13 @@ _PLAIN_PROBLEM = {"detail": "the system is not available at the moment", "hint":
 
 def problem_page(request: Request, problem: Mapping[str, Any]) -> Response | None:
     """An HTML error page for a failed navigation. Returns None for scripts, which get the problem as JSON."""
+    status = int(problem.get("status", 500))
+    if request.url.path == REPORT_PATH and is_desk(request) and (status == 429 or status >= 500):
+        return report_form.page(request, "later", {}, status)  # in the company's words, also after a plain form
     if request.headers.get("hx-request") or request.headers.get("x-outbox") or request.method not in {"GET", "HEAD"}:
         return None
     if "text/html" not in request.headers.get("accept", ""):
         return None
-    status = int(problem.get("status", 500))
     ctx = getattr(request.state, "ctx", None)
     if status >= 500 and (ctx is None or ctx.actor.is_customer):
         problem = _PLAIN_PROBLEM

@@ -109,7 +109,7 @@ _DESK = (
     (
         "",
         (
-            MenuItem("Emergency desk", "/desk", "home"),
+            MenuItem("Emergency desk", "/desk", "home", alone=True),
             MenuItem("Incidents", "/incidents", "alert"),
             MenuItem("Plan", "/plan", "shield"),
             MenuItem("Take a call", "/call", "call"),
@@ -127,7 +127,7 @@ _DESK_MORE = frozenset(
 )
 
 
-def menu_of(actor: Actor, path: str, *, is_desk: bool = False) -> Menu:
+def menu_of(actor: Actor, path: str, *, is_desk: bool = False, has_mailbox: bool = True) -> Menu:
     """The menu of a user, with the current entry marked."""
     path = path.replace("/records/requests", "/records/queries")  # both lists of issues have one entry
 
@@ -138,5 +138,9 @@ def menu_of(actor: Actor, path: str, *, is_desk: bool = False) -> Menu:
         return Menu(marked([("", _CUSTOMER)]), ())
     whole = Menu(marked(_EMPLOYEE), marked(_EMPLOYEE_MORE + (_ADMINISTRATOR_MORE if actor.is_administrator else ())))
     if is_desk:
-        return Menu(marked(_DESK), [("Tools", [item for item in whole.items if item.href in _DESK_MORE])])
+        offered = _DESK_MORE if has_mailbox else _DESK_MORE - {"/mail/incoming"}
+        tools = [item for item in whole.items if item.href in offered]
+        if actor.is_administrator:
+            tools.append(MenuItem("Texts for customers", "/desk/words", "chat").seen_from(path))
+        return Menu(marked(_DESK), [("Tools", tools)])
     return whole

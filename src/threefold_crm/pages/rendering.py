@@ -28,8 +28,9 @@ from jinja2.runtime import Context
 
 from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
 from threefold.ui.web import assets
-from threefold_crm.crm_services import edge_services_of, is_desk
+from threefold_crm.crm_services import edge_services_of, is_desk, offers_of, services_of
 from threefold_crm.model import permissions
+from threefold_crm.model.customer_words import CustomerWords
 from threefold_crm.model.permissions import Actor, UserRole
 from threefold_crm.model.record_types import ISSUE_LISTS, RECORD_TYPES, list_name
 from threefold_crm.pages.formatting import FILTERS
@@ -120,7 +121,8 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
         "actor": actor,
         "site": edge_services_of(request).site(),
         "is_desk": is_desk(request),
-        "main_menu": menu_of(actor, request.url.path, is_desk=is_desk(request)),
+        "offers": offers_of(request),
+        "main_menu": menu_of(actor, request.url.path, is_desk=is_desk(request), has_mailbox=offers_of(request).mailbox),
         **(context or {}),
     }
     wanted = block or _requested_block(request)
@@ -130,6 +132,14 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
         next(source.root_render_func(template_context), "")
         return "".join(source.blocks[wanted](template_context))
     return source.render(variables)
+
+
+def render_public(request: Request, template: str, context: Mapping[str, Any], status: int) -> HTMLResponse:
+    """Render a page for customers without a login. An emergency desk uses the company's words, as it last read them."""
+    services = services_of(request)
+    words = services.desk.public.words if services.desk else CustomerWords()
+    body = ENVIRONMENT.get_template(template).render(context, words=words, company=services.mail_sender)
+    return HTMLResponse(body, status, {"Cache-Control": "no-store"})
 
 
 def page_reply(request: Request, template: str, context: Mapping[str, Any], *, block: str = "") -> Reply:

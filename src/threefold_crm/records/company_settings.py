@@ -1,4 +1,4 @@
-"""Settings of the whole CRM: the storage limits for each customer and the retention of the audit log.
+"""Settings of the whole CRM: the storage limits for each customer, the retention of the audit log, and a desk's texts.
 
 They are one row (021-settings.sql) with a version and a history, like any record. Only administrators can change them.
 """
@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
+
+from psycopg.types.json import Jsonb
 
 from threefold_crm.model.crm_errors import Forbidden, Invalid, Stale
 from threefold_crm.request_context import Connection, Tx
@@ -54,6 +56,11 @@ async def change(tx: Tx, values: Mapping[str, Any], version: int) -> CompanySett
             hint="read them again and check whether your change still applies",
         )
     return CompanySettings(**row)
+
+
+async def change_customer_words(tx: Tx, own: Mapping[str, str]) -> None:
+    """Replace all of the company's own texts. The caller has checked them, and the actor's right."""
+    await tx.connection.execute("UPDATE crm.settings SET customer_words = %s", [Jsonb(own)])
 
 
 def _check(values: Mapping[str, Any]) -> None:

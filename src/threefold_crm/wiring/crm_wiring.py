@@ -23,7 +23,7 @@ from threefold.settings.sections.sections import CrmSettings
 from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation
-from threefold_crm.crm_services import Services
+from threefold_crm.crm_services import Offers, Services
 from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.crm_app import AppDeps, Pages, create_app, edge_migrations
@@ -31,6 +31,7 @@ from threefold_crm.edge.crm_metrics import MeasuredApp
 from threefold_crm.edge.read_only_state import ReadOnlyState
 from threefold_crm.edge.serving_tasks import BackgroundTask
 from threefold_crm.edge.site_status import SiteInfo
+from threefold_crm.emergency_desk import waiting_reports
 from threefold_crm.emergency_desk.site_link import LinkDeps, SiteLink
 from threefold_crm.erasing import erasure
 from threefold_crm.erasing.erasure_ledger import ErasureLedger
@@ -178,7 +179,7 @@ def application(
         partial(ledger_wiring.keep_in_agreement, database, ledger, clock),
         partial(import_files.expire_regularly, database, clock),
         *mail_tasks(settings, database, clock, ledger),
-        *([desk.watch] if desk else []),
+        *([desk.watch, partial(waiting_reports.announce_regularly, database, clock)] if desk else []),
     )
     services = Services(
         live=live,
@@ -190,6 +191,7 @@ def application(
         records=_records_client(settings),
         console_url=settings.console.url(),
         desk=desk,
+        offers=_offers_of_desk(settings) if desk else Offers(),
     )
     app = create_app(
         AppDeps(
@@ -209,6 +211,11 @@ def application(
         )
     )
     return MeasuredApp(app, database, clock, measured.resume)
+
+
+def _offers_of_desk(settings: CrmSettings) -> Offers:
+    has_calls = settings.calls is not None and settings.calls.configured
+    return Offers(calls=has_calls, mailbox=settings.crm.mail.imap_server is not None)
 
 
 def _site_link(

@@ -19,6 +19,7 @@ INTERNAL: Final = {
     *("incidents", "incident_entries", "incident_steps", "incident_scopes", "damage_costs"),
     *("outreach_messages", "outreach_recipients", "outreach_attempts", "plan_reminders"),
     *("desk_customers", "desk_feed"),
+    "desk_announced_reports",
 }
 INTERNAL_TABLES: Final = f"""
     SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE EXISTS ({IS_CRM})

@@ -85,7 +85,8 @@ def _sending(
     if server is None or mail.address is None:
         return (partial(keep_unsent, database, clock),)
     report_path = REPORT_PATH if settings.desk.here else ""
-    identity = Identity(mail.address, mail.name, settings.crm.public_url, mail.subaddress, report_path)
+    reads_mailbox = mail.imap_server is not None or not settings.desk.here
+    identity = Identity(mail.address, mail.name, settings.crm.public_url, mail.subaddress, report_path, reads_mailbox)
     sender = partial(MailSender, database, clock, server, identity, SentJournal(settings.path(mail.journal)))
     return sender().run, sender(outreach=True, allowed=allowed).run, partial(waves.run, database, clock, allowed)
 

@@ -90,10 +90,9 @@ async def sell(session: Session) -> None:
     ida = await create("res.partner", name="Ida Lind", email="Ida Lind <IDA@example.com>", parent_id=firm)
     await create("res.partner", name="Odd Vik", email="odd@example.com")
     await create("res.partner", name="Odd Vik, again", email="odd@example.com")
-    await create("res.partner", name="Bo Dahl", email="bo@example.com")
     await create("res.partner", name="Kim Berg", phone="+49 30 1234567")
     await create("res.partner", name="Archived", email="gone@example.com", active=False)
-    await create("mail.blacklist", email="bo@example.com")
+    await create("mail.blacklist", email="odd@example.com")  # a newsletter's opt-out stops no notice
     line = {"product_id": await create("product.product", name="Crane"), "price_unit": 36500}
     await create("sale.order", partner_id=ida, order_line=[[0, 0, line]])  # it stays a quotation
     order = await create("sale.order", partner_id=ida, order_line=[[0, 0, line]])

@@ -1,7 +1,7 @@
 """Follows docs/howto/emergency-desk.md through the day of a disaster, with phones of 360 pixels.
 
-The application is in the database acme. Ida and Odd can be told, Bo is blocked, and Kim has no address. Its orders
-are worth 36,500.00, and are Ida's, whose company is Nordwind.
+The application is in the database acme. Ida and Odd can be told, Kim has no address, and any other is blocked. Its
+orders are worth 36,500.00, and are Ida's, whose company is Nordwind.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ class Day:
         await ada.press("Add starting steps and scripts")
         await ada.page.get_by_role("link", name="Read the steps").wait_for()
         await ada.page.goto("/help")
-        await ada.sees_heading("This form is closed")
+        await ada.sees_heading("We know of no disruption")
         await ada.page.goto("/admin/people")
         await ada.press("Invite an employee")
         dialog = ada.page.get_by_role("dialog", name="Invite an employee")
@@ -142,7 +142,7 @@ class Day:
         page = emil.page
         await page.goto("/")
         await emil.press("Sign in with a passkey")
-        await expect(page.get_by_text("The site is silent.")).to_be_in_viewport()
+        await expect(page.get_by_text("Your server does not answer.")).to_be_in_viewport()
         await expect(page.get_by_role("link", name="Open an incident")).to_be_in_viewport()
         await emil.check_layout("desk")
         await emil.check_accessibility()
@@ -161,6 +161,7 @@ class Day:
         await page.get_by_text("Calls go to the second centre").first.wait_for()
         assert [each["to"] for each in self.telephone.accepted] == ["second"]
         await page.goto(f"{incident}/outreach")
+        await page.get_by_label("Text", exact=True).select_option("")
         await page.get_by_label("Subject").fill("Our service is interrupted")
         await page.get_by_label("Message", exact=True).fill("Dear {name},\n\nour answers take longer today.")
         await emil.press("Preview")
@@ -170,6 +171,7 @@ class Day:
     async def take_issues(self, emil: Person) -> None:
         ida = await self.phone()
         await ida.page.goto(re.findall(r"\S+/help", self.mail_to("ida@example.com")[0])[0])
+        await ida.page.get_by_text("our answers take longer today.").wait_for()
         typed = {"Your name": "Ida", "Your e-mail": "ida@example.com", "Subject": " ", "What has": "No <b>parcel"}
         for label, text in typed.items():
             await ida.page.get_by_label(label).fill(text)

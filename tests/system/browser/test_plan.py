@@ -40,12 +40,12 @@ async def test_plan_from_empty_to_printed(crm: CrmServer, browser: Browser) -> N
         await ada.page.goto("/plan")
         await look(ada, "empty", "Write your plan", axe=True)
         await ada.press("Add starting steps and scripts")
-        await look(ada, "started", "The board has no members.")
+        await look(ada, "started", "The plan names no one who decides.")
         await write_board(ada)
         await write_priority_and_agreement(ada)
         await approve_scripts(ada)
         await follow(ada, "Steps")
-        await look(ada, "steps", "Call the board.")
+        await look(ada, "steps", "Call the people who decide.")
 
         async with ada.page.expect_response(lambda each: each.request.headers.get("hx-target") == "findings"):
             await follow(ada, "Overview")  # the findings are loaded again with the first state of the site

@@ -1,4 +1,4 @@
-"""The desk's start page, with the site's state and the next step, and the export of the issues."""
+"""The desk's start page, with the site's state, the waiting reports and the next step, and the export of the issues."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import StreamingResponse
 
 from threefold_crm.crm_services import desk_of
-from threefold_crm.emergency_desk import clearing, issues
+from threefold_crm.emergency_desk import absent_people, clearing, issues, waiting_reports
 from threefold_crm.model import permissions
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, require_staff
@@ -34,11 +34,13 @@ async def overview(request: Request, ctx: CurrentContext) -> Response:
     }
     async with ctx.read() as connection:
         context["open_incidents"] = await incidents.listed(connection, _SHOWN_INCIDENTS, only_open=True)
+        context["reports"] = await waiting_reports.read(connection)
         if request.headers.get("hx-target") != "site-state":  # that part is read every few seconds
             context["incidents"] = await incidents.listed(connection, _SHOWN_INCIDENTS)
             context["customers"] = await count_reachable(connection)
             context["kept"] = await clearing.count_kept(connection)
             context["plan"] = await reading.read_plan(connection)
+            context["absent"] = await absent_people.listed(connection)
     return render(request, "desk/overview.html", context)
 
 

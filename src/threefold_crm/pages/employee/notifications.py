@@ -8,13 +8,13 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse
 
-from threefold_crm.crm_services import edge_services_of, services_of
+from threefold_crm.crm_services import edge_services_of, is_desk, services_of
 from threefold_crm.datalog.change_hub import WRITING, CaseVisit
 from threefold_crm.mail_in import stored_mail
 from threefold_crm.model.crm_errors import Forbidden, Invalid
 from threefold_crm.model.permissions import Actor
 from threefold_crm.notifications import inbox, unread
-from threefold_crm.notifications.event_types import EVENT_TYPES, Channels
+from threefold_crm.notifications.event_types import EVENT_TYPES, REPORT, Channels
 from threefold_crm.pages.formatting import capped
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
@@ -93,7 +93,8 @@ async def _settings(request: Request, ctx: RequestContext) -> Response:
             [ctx.actor.user],
         )
         mail = await cursor.fetchone()
-    context = {"events": [(event, chosen[name]) for name, event in EVENT_TYPES.items()], "mail": mail}
+    events = [event for event in EVENT_TYPES.values() if event is not REPORT or is_desk(request)]
+    context = {"events": [(event, chosen[event.name]) for event in events], "mail": mail}
     return render(request, "employee/notification_settings.html", context)
 
 

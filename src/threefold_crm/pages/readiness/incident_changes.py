@@ -12,8 +12,8 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
-from threefold_crm.crm_services import desk_of, is_desk
-from threefold_crm.model.crm_errors import Invalid
+from threefold_crm.crm_services import desk_of, is_desk, offers_of
+from threefold_crm.model.crm_errors import Conflict, Invalid
 from threefold_crm.model.field_validation import parse_text
 from threefold_crm.model.record_types import Field, FieldType
 from threefold_crm.pages import form_input, record_forms
@@ -22,6 +22,8 @@ from threefold_crm.pages.rendering import redirect_reply, to_response
 from threefold_crm.pages.staff import id_of, require_staff, with_message
 from threefold_crm.readiness.incidents import filed_timeline, incident_steps, incidents
 from threefold_crm.readiness.incidents.timeline_entries import MAX_TEXT
+from threefold_crm.readiness.outreach.texts import MAX_BODY, MAX_SUBJECT
+from threefold_crm.readiness.plan import placeholders
 from threefold_crm.readiness.plan.part_types import SCENARIOS
 from threefold_crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
@@ -32,6 +34,7 @@ _IN_THE_PAST: Final = ("began_at", "restored_at")  # "Friday" means the latest F
 
 OWNER: Final = (Field("owner", default=""),)
 NEXT_UPDATE: Final = (Field("next_update_at", FieldType.TIME),)
+PUBLIC_TEXT: Final = (Field("public_text", FieldType.LONG, maximum=MAX_SUBJECT + MAX_BODY, default=""),)
 NEW: Final = (
     _SCENARIO,
     Field("title", default=""),
@@ -139,6 +142,17 @@ async def set_next_update(request: Request, ctx: CurrentContext, incident: str) 
     return await saved(ctx, lambda tx: incidents.change(tx, id_, values), message)
 
 
+@router.post("/incidents/{incident}/public-text")
+async def set_public_text(request: Request, ctx: CurrentContext, incident: str) -> Response:
+    """Replace or remove what the desk's status page says about the incident."""
+    values, id_ = values_of(PUBLIC_TEXT, await submitted(request, ctx)), id_of(incident)
+    desk_of(request)
+    if placeholders.unknown(values["public_text"] or "", ()):
+        problem = "cannot have placeholders: all customers read the same text"
+        raise Invalid(f"the text {problem}", {"public_text": problem}, hint="remove the words in braces")
+    return await saved(ctx, lambda tx: incidents.change(tx, id_, values), "Saved.", f"/incidents/{id_}")
+
+
 @router.post("/incidents/{incident}/entries")
 async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> Response:
     values, id_ = values_of(ENTRY, await submitted(request, ctx)), id_of(incident)
@@ -152,6 +166,8 @@ async def write_entry(request: Request, ctx: CurrentContext, incident: str) -> R
 @router.post("/incidents/{incident}/calls")
 async def request_calls(request: Request, ctx: CurrentContext, incident: str) -> Response:
     to, id_ = (await submitted(request, ctx)).get("to", ""), id_of(incident)
+    if not offers_of(request).calls:
+        raise Conflict("no telephone system is set up", hint="add the section [calls] to the desk's settings")
     return await saved(ctx, lambda tx: incidents.request_calls(tx, id_, to), "The request is saved.")
 
 

@@ -18,6 +18,8 @@ from fastapi import APIRouter, Query, Request, Response
 from fastapi.responses import RedirectResponse
 
 from threefold.ui.printing.document import Document
+from threefold_crm.crm_services import is_desk
+from threefold_crm.emergency_desk import waiting_reports
 from threefold_crm.model.record_types import CASES
 from threefold_crm.pages.clocks import database_now
 from threefold_crm.pages.query_parameters import OptionalNumber, id_or_none
@@ -56,7 +58,8 @@ async def resolve_form(request: Request, ctx: CurrentContext, incident: str) -> 
         row = await incidents.leading(connection, id_of(incident))
         warnings = await resolution.closing_warnings(connection, row["id"])
         open_steps = sum(step["done_at"] is None for step in await incident_steps.steps_of(connection, row["id"]))
-    context = {"incident": row, "warnings": warnings, "open_steps": open_steps}
+        reports = await _waiting_reports(request, connection)
+    context = {"incident": row, "warnings": warnings, "reports": reports, "open_steps": open_steps}
     return render(request, "readiness/incident_resolve.html", context)
 
 
@@ -66,8 +69,17 @@ async def resolve(request: Request, ctx: CurrentContext, incident: str) -> Respo
         incident_changes.values_of(incident_changes.RESOLUTION, await submitted(request, ctx)),
         id_of(incident),
     )
-    message = "The incident is resolved."
-    return await saved(ctx, lambda tx: resolution.resolve(tx, id_, **values), message, f"/incidents/{id_}/review")
+
+    async def work(tx: Tx) -> None:
+        reports = await _waiting_reports(request, tx.connection)
+        await resolution.resolve(tx, id_, **values, also=[reports.warning] if reports.count else [])
+
+    return await saved(ctx, work, "The incident is resolved.", f"/incidents/{id_}/review")
+
+
+async def _waiting_reports(request: Request, connection: Connection) -> waiting_reports.WaitingReports:
+    """Read the reports without an answer, at a desk only: in any other CRM, employees go on with the queue."""
+    return await waiting_reports.read(connection) if is_desk(request) else waiting_reports.WaitingReports(0, [])
 
 
 @review_router.post("/incidents/{incident}/reopen")

@@ -17,18 +17,20 @@ from fastapi.responses import RedirectResponse, StreamingResponse
 from starlette.datastructures import FormData
 
 from threefold.kernel.errors import NotFound
+from threefold_crm.crm_services import is_desk
 from threefold_crm.exchange import exports
-from threefold_crm.mail_out import account_limits, outreach_mail, queue_overview
-from threefold_crm.mail_out.compose import DESK_FOOTER, OPT_OUT_FOOTER
+from threefold_crm.mail_out import account_limits, mail_queue, outreach_mail, queue_overview
+from threefold_crm.mail_out.compose import OPT_OUT_FOOTER
 from threefold_crm.model import permissions
 from threefold_crm.model.crm_errors import Invalid, InvalidValue
+from threefold_crm.model.customer_words import CustomerWords
 from threefold_crm.model.written_numbers import read_whole
 from threefold_crm.model.written_values import read_country, visible
 from threefold_crm.pages import form_input
 from threefold_crm.pages.query_parameters import id_or_none
 from threefold_crm.pages.rendering import redirect_reply, render, to_response
 from threefold_crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields, with_message
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import incident_rows, incidents
 from threefold_crm.readiness.incidents.filed_timeline import add_entry
 from threefold_crm.readiness.outreach import audience, outreach_messages, results, texts
 from threefold_crm.readiness.outreach import audience as scopes
@@ -46,6 +48,7 @@ _HINT: Final = "correct the marked fields"
 
 router = APIRouter(include_in_schema=False)
 
+_ALL_CLEAR: Final = "all-clear"  # in place of the id of a script
 _TEMPLATE: Final = "readiness/outreach_compose.html"
 _OFTEN_EMPTY: Final = {"company": "an account", "product": "a product", "issue": "an open issue"}
 
@@ -57,7 +60,7 @@ _COLUMNS: Final = (
 _DONE: Final = {
     "pause": "The message is paused.",
     "continue": "The message continues.",
-    "release": "The next wave is released.",
+    "release": "The next group is released.",
     "stop": "The message is stopped.",
     "extend": "The message goes to those not yet told.",
 }
@@ -150,9 +153,12 @@ def translations(sent: Mapping[str, str], scripts: Sequence[Row]) -> dict[str, R
     return chosen
 
 
-def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> OutreachDraft:
-    """Read the draft of a message from the form: approved scripts, or a text of its own. Raises Invalid."""
-    if sent.get("script"):
+def draft_from(sent: Mapping[str, str], scripts: Sequence[Row], words: CustomerWords | None) -> OutreachDraft:
+    """Read a message from the form: a desk's all-clear, approved scripts, or a text of its own. Raises Invalid."""
+    chosen: tuple[Text, ...]
+    if words and sent.get("script") == _ALL_CLEAR:
+        chosen = (texts.all_clear(words),)
+    elif sent.get("script"):
         main = next((each for each in scripts if str(each["id"]) == sent["script"]), None)
         if main is None:
             raise Invalid("script not found", {"script": "is not an approved e-mail script of this scenario"})
@@ -167,9 +173,22 @@ def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> OutreachDraft
     )
 
 
-def digest_of(wording: Wording) -> str:
+def digest_of(wording: Wording, public_text: str) -> str:
     """Identifies what a preview showed."""
-    return hashlib.sha256(repr((wording.texts, wording.shared["incident"], wording.scope)).encode()).hexdigest()[:32]
+    shown = (wording.texts, wording.shared["incident"], wording.scope, public_text)
+    return hashlib.sha256(repr(shown).encode()).hexdigest()[:32]
+
+
+def _public_text(context: Mapping[str, Any], wording: Wording) -> str:
+    """Return what a desk's status page will show of a notice, or "".
+
+    A notice for only some customers appears there only if the employee chooses that.
+    """
+    words, choice = context["words"], context["sent"].get("publish", "if-all")
+    if words is None or not (choice == "yes" or (choice == "if-all" and wording.scope.is_everyone)):
+        return ""
+    text = texts.for_language(wording.texts, words.text("language"))
+    return texts.for_everybody(text, wording.shared["incident"], words)
 
 
 _PRODUCT_CHOICES: Final = """
@@ -186,14 +205,17 @@ _UNKNOWN_CITIES: Final = """
 """
 
 
-async def form_context(connection: Connection, incident: Row, sent: Mapping[str, str]) -> dict[str, Any]:
-    """The context of the form without a preview. ``sent``: its fields."""
+async def form_context(
+    request: Request, connection: Connection, incident: Row, sent: Mapping[str, str]
+) -> dict[str, Any]:
+    """The context of the form without a preview. ``sent``: its fields. Only an emergency desk has ``words``."""
     earlier = await outreach_messages.of_incident(connection, incident["id"])
     scripts = await approved_scripts(connection, incident["scenario"], "mail")
     scripts.sort(key=lambda each: texts.language_of(each["language"]) != "en")  # the first one is preselected
     return {
         "incident": incident,
         "sent": sent,
+        "words": await mail_queue.customer_words(connection) if is_desk(request) else None,
         "number": len(earlier) + 1,
         "scripts": scripts,
         "scripts_by_language": texts.by_language(scripts),
@@ -214,7 +236,7 @@ async def _read(connection: Connection, context: Mapping[str, Any]) -> tuple[Out
     Raises Invalid if the draft is invalid, or uses a placeholder for which the incident has no suitable value.
     """
     incident_id = context["incident"]["id"]
-    draft = draft_from(context["sent"], context["scripts"])
+    draft = draft_from(context["sent"], context["scripts"], context["words"])
     shared = await outreach_messages.shared_values(connection, incident_id)
     if draft.uses("next_update") and "next_update" not in shared:
         hint = "set “Next update to customers” on the Overview tab, or use a text without {next_update}"
@@ -249,8 +271,8 @@ async def _preview(connection: Connection, context: Mapping[str, Any]) -> dict[s
         "over_limit": await account_limits.warning(connection, found.counts["will_be_told"], draft.per_minute),
         "often_empty": {name: what for name, what in _OFTEN_EMPTY.items() if draft.uses(name)},
         "footer": "".join(OPT_OUT_FOOTER),
-        "desk_footer": DESK_FOOTER,
-        "digest": digest_of(wording),
+        "public_text": _public_text(context, wording),
+        "digest": digest_of(wording, _public_text(context, wording)),
     }
 
 
@@ -259,7 +281,7 @@ async def _form(
 ) -> Response:
     """The form with its preview, or with what is wrong."""
     async with ctx.read() as connection:
-        context = await form_context(connection, await incidents.get(connection, incident_id), sent)
+        context = await form_context(request, connection, await incidents.get(connection, incident_id), sent)
         try:
             context["preview"] = await _preview(connection, context)
         except Invalid as invalid:
@@ -284,7 +306,7 @@ async def send_test(request: Request, ctx: CurrentContext, incident: str) -> Res
     id_, sent = id_of(incident), await form_input.fields(request)
 
     async def work(tx: Tx) -> Reply:
-        context = await form_context(tx.connection, await incidents.get(tx.connection, id_), sent)
+        context = await form_context(request, tx.connection, await incidents.get(tx.connection, id_), sent)
         shown = await _preview(tx.connection, context)
         address = ""
         for sample in shown["samples"]:
@@ -312,12 +334,18 @@ async def start(request: Request, ctx: CurrentContext, incident: str) -> Respons
     id_, sent = id_of(incident), await form_input.fields(request)
 
     async def work(tx: Tx) -> Reply:
-        context = await form_context(tx.connection, await incidents.get(tx.connection, id_), sent)
+        await incident_rows.lock(tx)  # before the incident's row, as in each change of an incident
+        context = await form_context(request, tx.connection, await incidents.get(tx.connection, id_), sent)
         draft, wording = await _read(tx.connection, context)
-        if sent.get("previewed") not in {None, digest_of(wording)}:
+        public_text = _public_text(context, wording)
+        if sent.get("previewed") not in {None, digest_of(wording, public_text)}:
             raise Invalid("the text or the scope has changed since the preview", hint="read this preview, then start")
         number = number_of(sent["number"]) if "number" in sent else context["number"]
         is_new = await outreach_messages.start(tx, id_, draft, wording.scope, number)
+        if is_new and public_text:
+            await incidents.change(tx, id_, {"public_text": public_text})
+        if is_new and sent.get("script") == _ALL_CLEAR and context["incident"]["restored_at"] is None:
+            await incidents.change(tx, id_, {"restored_at": min(tx.now, context["incident"]["resolved_at"] or tx.now)})
         return redirect_reply(
             f"/incidents/{id_}/outreach", f"Message {number} {'is' if is_new else 'was already'} started."
         )
@@ -340,7 +368,7 @@ async def tab(request: Request, ctx: CurrentContext, incident: str) -> Response:
         row = await incidents.get(connection, id_of(incident))
         if row["duplicate_of"]:
             return RedirectResponse(_TAB.format(incident=row["duplicate_of"]), 303)
-        context = await form_context(connection, row, {})
+        context = await form_context(request, connection, row, {})
         context |= await _scope_context(connection, row) | await _progress_context(connection, row)
     return render(request, "readiness/outreach.html", context | {"tab": "outreach"})
 
@@ -404,7 +432,7 @@ async def save_scope(request: Request, ctx: CurrentContext, incident: str) -> Re
 async def control(request: Request, ctx: CurrentContext, incident: str, number: str, action: str) -> Response:
     require_staff(ctx.actor)
     if action not in _DONE:
-        raise NotFound("page not found", hint="open the incident's outreach")
+        raise NotFound("page not found", hint="open the incident's tab Notices")
     id_, sent = id_of(incident), await form_input.fields(request)
 
     async def work(tx: Tx) -> Reply:

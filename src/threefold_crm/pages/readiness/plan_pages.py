@@ -20,7 +20,7 @@ from threefold.kernel.errors import NotFound
 from threefold.kernel.output.words import sentence
 from threefold.ui.printing.document import Document
 from threefold.ui.printing.protection_words import with_measured
-from threefold_crm.crm_services import edge_services_of, is_desk
+from threefold_crm.crm_services import edge_services_of, is_desk, offers_of
 from threefold_crm.model.crm_errors import Invalid, InvalidValue
 from threefold_crm.model.field_validation import parse_text
 from threefold_crm.model.record_types import Field
@@ -279,7 +279,8 @@ async def _overview(request: Request, ctx: RequestContext) -> Response:
 async def add_starter(request: Request, ctx: CurrentContext) -> Response:
     require_administrator(ctx.actor)
     back = (await form_input.fields(request)).get("back", "")
-    await change(ctx, lambda tx: plan_entries.add_starter(tx, at_desk=is_desk(request)))
+    moves_calls = offers_of(request).calls
+    await change(ctx, lambda tx: plan_entries.add_starter(tx, at_desk=is_desk(request), moves_calls=moves_calls))
     page = await list_tab(request, ctx, back) if back in ("steps", "scripts") else await _overview(request, ctx)
     return with_message(page, "Every scenario now has steps and scripts. Adapt them to your company.")
 
@@ -293,7 +294,7 @@ async def approve_plan(request: Request, ctx: CurrentContext) -> Response:
     except InvalidValue as error:
         raise Invalid(f"the note {error}", {"note": str(error)}) from None
     await change(ctx, lambda tx: plan_versions.approve(tx, note, sent.get("digest", "")))
-    return with_message(await _overview(request, ctx), "The plan is approved. Print it for each board member.")
+    return with_message(await _overview(request, ctx), "The plan is approved. Print it for each person who decides.")
 
 
 @router.get("/plan/history")

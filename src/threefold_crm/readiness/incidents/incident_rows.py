@@ -27,7 +27,9 @@ def touch(tx: Tx, incident_id: UUID) -> None:
 
 
 async def find(connection: Connection, incident_id: UUID) -> Row | None:
-    return await (await connection.execute("SELECT * FROM crm.incidents WHERE id = %s", (incident_id,))).fetchone()
+    """Read the row of an incident. ``has_seats`` says whether the plan has extra seats that it could unlock."""
+    query = "SELECT *, EXISTS (SELECT FROM crm.plan_seats WHERE deleted_at IS NULL) AS has_seats FROM crm.incidents"
+    return await (await connection.execute(f"{query} WHERE id = %s", (incident_id,))).fetchone()
 
 
 async def get(connection: Connection, incident_id: UUID) -> Row:

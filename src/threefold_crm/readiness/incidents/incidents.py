@@ -35,6 +35,8 @@ _TAKE_OVER: Final = """
     UPDATE crm.incidents i SET began_at = least(i.began_at, d.began_at),
         restored_at = least(i.restored_at, d.restored_at),
         next_update_at = least(i.next_update_at, d.next_update_at),
+        public_text = CASE WHEN i.public_at IS NULL THEN d.public_text ELSE i.public_text END,
+        public_at = coalesce(i.public_at, d.public_at),
         summary = CASE WHEN i.summary = '' THEN d.summary ELSE i.summary END
     FROM crm.incidents d WHERE i.id = %(kept)s AND d.id = %(duplicate)s"""
 # A step that both have is done if it is done in one of them.
@@ -70,6 +72,7 @@ _LABELS: Final = {
     "began_at": "Began",
     "restored_at": "Service restored",
     "next_update_at": "Next update to customers",
+    "public_text": "Text on the status page",
     "causes": "Causes",
     "went_well": "What went well",
 }
@@ -222,9 +225,10 @@ async def change(tx: Tx, incident_id: UUID, values: Mapping[str, Any]) -> None:
     if incident["state"] == "reviewed":
         raise Conflict("the review is complete, so the incident cannot be changed", hint="reopen the incident first")
     _check_times(tx, incident | changes, set(changes))
-    assignments = sql.SQL(", ").join(sql.SQL("{} = %s").format(sql.Identifier(name)) for name in changes)
+    stored = changes | {"public_at": tx.now} if "public_text" in changes else changes
+    assignments = sql.SQL(", ").join(sql.SQL("{} = %s").format(sql.Identifier(name)) for name in stored)
     statement = sql.SQL("UPDATE crm.incidents SET {} WHERE id = %s").format(assignments)
-    await tx.connection.execute(statement, (*changes.values(), incident["id"]))
+    await tx.connection.execute(statement, (*stored.values(), incident["id"]))
     if "scenario" in changes:
         await add_planned_steps(tx, incident["id"], changes["scenario"])
     text = "\n".join(f"{_LABELS[name]}: {_shown(name, value)}" for name, value in changes.items())

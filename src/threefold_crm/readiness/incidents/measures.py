@@ -124,8 +124,8 @@ def _loss_in(steps: Sequence[Mapping[str, Any]]) -> MeasuredLoss:
             None, "Not known: with a limit on the wait, work may have gone on unprotected at the lost site."
         )
     if facts.get("durability") != "sync":
-        return MeasuredLoss(None, "Not known: the timeline does not say whether commits waited for the stores.")
-    return MeasuredLoss(0, "None: commits waited for two stores, and the new site replayed their log to its end.")
+        return MeasuredLoss(None, "Not known: the timeline does not say whether saves waited for the stores.")
+    return MeasuredLoss(0, "None: saves waited for two stores, and the new site replayed their log to its end.")
 
 
 def time_text(at: datetime | None) -> str:
@@ -185,7 +185,7 @@ def objective_rows(measures: Measures) -> tuple[tuple[str, str, str, str], ...]:
     restored = span(measures.times["restored"].seconds) or "Not recorded"
     return (
         ("Time until service is restored (RTO)", *_judged(measures.rto_seconds, restored, measures.rto_met)),
-        ("Confirmed changes lost (RPO)", *_judged(measures.rpo_seconds, measures.loss.text, measures.rpo_met)),
+        ("Saves lost (RPO)", *_judged(measures.rpo_seconds, measures.loss.text, measures.rpo_met)),
     )
 
 

@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 from uuid import UUID
@@ -33,17 +33,17 @@ async def closing_warnings(connection: Connection, incident_id: UUID) -> list[st
     return found
 
 
-async def resolve(tx: Tx, incident_id: UUID, note: str = "", *, anyway: bool = False) -> None:
+async def resolve(tx: Tx, incident_id: UUID, note: str = "", *, anyway: bool = False, also: Sequence[str] = ()) -> None:
     """Mark an open incident as resolved, and record the plan's objectives for its review.
 
-    Raises Conflict if there are `closing_warnings`, unless ``anyway`` says that the user has seen them. Raises
-    NotFound.
+    Raises Conflict if there are `closing_warnings`, or ``also`` has further ones, unless ``anyway`` says that the user
+    has seen them. Raises NotFound.
     """
     await incident_rows.lock(tx)
     incident = await incident_rows.leading(tx.connection, incident_id)
     if incident["state"] != "open":
         return
-    unfinished = await closing_warnings(tx.connection, incident["id"])
+    unfinished = [*await closing_warnings(tx.connection, incident["id"]), *also]
     if unfinished and not anyway:
         raise Conflict(" ".join(unfinished).rstrip("."), hint="finish that first, or choose “Resolve anyway”")
     # The review is measured against today's objectives, also after the plan has changed.

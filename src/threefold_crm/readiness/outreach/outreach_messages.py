@@ -91,7 +91,7 @@ async def of_incident(connection: Connection, incident_id: UUID) -> list[Row]:
 async def get(connection: Connection, incident_id: UUID, number: int) -> Row:
     query = "SELECT * FROM crm.outreach_messages WHERE incident_id = %s AND number = %s"
     if (row := await (await connection.execute(query, [incident_id, number])).fetchone()) is None:
-        raise NotFound("message not found", hint="open the incident's outreach")
+        raise NotFound("message not found", hint="open the incident's tab Notices")
     return row
 
 
@@ -174,14 +174,14 @@ async def release(tx: Tx, incident_id: UUID, number: int, wave: int | None = Non
     if message is not None:
         following = await next_wave(tx.connection, message["id"])
         if wave is not None and following is not None and following != wave:
-            raise Conflict(f"wave {wave} is not the next wave", hint=_RELOAD)
-        await note(tx, message, "released", "the next wave was released")
+            raise Conflict(f"group {wave} is not the next group", hint=_RELOAD)
+        await note(tx, message, "released", "the next group was released")
 
 
 async def stop(tx: Tx, incident_id: UUID, number: int) -> None:
     if message := await _change(tx, incident_id, number, (*UNFINISHED, "done"), "stopped"):
         await _cancel_waiting(tx, message, attempts.STOPPED)
-        ended = f" in wave {message['wave']}" if message["wave"] else ""
+        ended = f" in group {message['wave']}" if message["wave"] else ""
         await tx.connection.execute("UPDATE crm.outreach_messages SET wave = NULL WHERE id = %s", [message["id"]])
         await note(tx, message, "stopped", f"stopped{ended}")
 

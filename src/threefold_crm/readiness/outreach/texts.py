@@ -8,12 +8,14 @@ from dataclasses import dataclass
 from datetime import datetime, tzinfo
 from typing import Any, Final
 
+from threefold_crm.model.customer_words import CustomerWords
 from threefold_crm.readiness.plan import placeholders
 
 MAX_SUBJECT: Final = 200
 MAX_BODY: Final = 10_000
 _NOT_TEXT: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff]")
 _TITLES: Final = frozenset({"dr", "prof", "mr", "mrs", "ms", "herr", "frau"})
+_AFTER_SENTENCE: Final = re.compile(r"(?<=[.!?] )|(?<=[。\n])")
 
 Script = Mapping[str, Any]
 
@@ -35,6 +37,26 @@ class Text:
 
     def uses(self, placeholder: str) -> bool:
         return f"{{{placeholder}}}" in self.subject + self.body
+
+
+def for_everybody(text: Text, title: str, words: CustomerWords) -> str:
+    """Turn a notice into a text for the status page. ``title`` is that of the incident.
+
+    The customer's name becomes a general word. A sentence with any other detail of a customer is left out, and so is
+    one with the next update, which the page shows as it is now.
+    """
+    values = {"name": words.text("customer"), "first_name": words.text("customer"), "incident": title}
+    sentences = _AFTER_SENTENCE.split(f"{text.subject}\n\n{text.body}")
+    # A sentence that is left out keeps its line break.
+    kept = ["\n" * each.count("\n") if placeholders.unknown(each, values) else each for each in sentences]
+    return re.sub(r"\n{3,}", "\n\n", placeholders.fill("".join(kept), values)).strip()
+
+
+def all_clear(words: CustomerWords) -> Text:
+    """Return the ready text with which an emergency desk says that the service is back."""
+    return Text(
+        language_of(words.text("language")), words.text("all_clear_subject"), words.text("all_clear"), "All-clear"
+    )
 
 
 def of_script(script: Script) -> Text:

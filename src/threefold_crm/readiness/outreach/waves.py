@@ -87,7 +87,7 @@ async def _advance(tx: Tx, message: Row) -> None:
 async def _start_wave(tx: Tx, message: Row, wave: int) -> None:
     await _set(tx, message, "running", wave)
     waiting = (await results.of_message(tx.connection, message, wave)).total["waiting"]
-    text = f"wave {wave} started: {waiting:,} to tell among {audience.WAVES[wave]}"
+    text = f"group {wave} started: {waiting:,} to tell among {audience.WAVES[wave]}"
     await outreach_messages.note(tx, message, "wave-started", text, wave=wave, waiting=waiting)
 
 
@@ -96,7 +96,7 @@ async def _end_wave(tx: Tx, message: Row) -> None:
     wave = message["wave"]
     counts = (await results.of_message(tx.connection, message, wave)).total
     text = (
-        f"wave {wave} ended: {counts['reached']:,} sent, {counts['failed']:,} failed, {counts['left_out']:,} left out"
+        f"group {wave} ended: {counts['reached']:,} sent, {counts['failed']:,} failed, {counts['left_out']:,} left out"
     )
     text += f", {counts['waiting']:,} to be tried again" if counts["waiting"] else ""
     await outreach_messages.note(

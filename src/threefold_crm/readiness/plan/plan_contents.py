@@ -126,7 +126,7 @@ def findings_of(plan: Plan) -> list[PlanFinding]:
 
 def _board(plan: Plan) -> Iterator[PlanFinding]:
     if not plan.board:
-        yield PlanFinding("The board has no members.", "/plan/board")
+        yield PlanFinding("The plan names no one who decides.", "/plan/board")
     for member in plan.board:
         name, path = member["name"], f"/plan/board/{member['id']}/edit"
         if not (member["phone"] or member["other_phone"]):

@@ -63,12 +63,17 @@ async def move(tx: Tx, part: PlanPart, id_: UUID, *, up: bool) -> None:
         await plan_rows.update(tx, part.table, each, {"position": position})
 
 
-async def add_starter(tx: Tx, *, at_desk: bool = False) -> int:
+async def add_starter(tx: Tx, *, at_desk: bool = False, moves_calls: bool = True) -> int:
     """Add the starting steps and draft scripts where a scenario has none. Returns the number of new entries."""
     await plan_rows.begin_change(tx)
     with_steps = {row["scenario"] for row in await plan_rows.listed(tx.connection, STEPS)}
     with_script = {(row["scenario"], row["channel"]) for row in await plan_rows.listed(tx.connection, SCRIPTS)}
-    steps = [step for key in SCENARIOS if key not in with_steps for step in starter.steps_of(key, at_desk=at_desk)]
+    steps = [
+        step
+        for key in SCENARIOS
+        if key not in with_steps
+        for step in starter.steps_of(key, at_desk=at_desk, moves_calls=moves_calls)
+    ]
     scripts = [
         each
         for key in SCENARIOS

@@ -28,7 +28,7 @@ async def approve(tx: Tx, note: str = "", digest: str = "") -> Row:
     await plan_rows.begin_change(tx)
     plan = await read_plan(tx.connection)
     if plan.is_empty:
-        raise Conflict("the plan is empty", hint="add the board and the steps first")
+        raise Conflict("the plan is empty", hint="add the people who decide and the steps first")
     if digest and digest != plan.digest:
         raise Stale("the plan has changed since you opened it", hint=_RELOAD)
     return await plan_rows.insert(tx, "plan_versions", next_version(plan, tx.actor.name, tx.now, note))

@@ -58,7 +58,9 @@ def _board(plan: Plan) -> DocumentTable:
         )
         for row in plan.board
     )
-    return DocumentTable(("Name and role", "Telephone", "E-mail", "Substitute"), rows, "The board has no members.")
+    return DocumentTable(
+        ("Name and role", "Telephone", "E-mail", "Substitute"), rows, "The plan names no one who decides."
+    )
 
 
 def _priorities(plan: Plan) -> DocumentTable:

@@ -14,7 +14,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.notifications import event_types
-from threefold_crm.notifications.inbox import Notice, notify
+from threefold_crm.notifications.inbox import Notice, administrators, notify
 from threefold_crm.readiness.plan.plan_contents import REMINDER_DAYS, day_text
 from threefold_crm.readiness.plan.plan_reading import today
 from threefold_crm.request_context import Connection, Row, Tx
@@ -32,7 +32,6 @@ _DUE: Final = """
     ORDER BY id
 """
 _RECORD: Final = "INSERT INTO crm.plan_reminders VALUES (%(id)s, %(ends_on)s, %(days)s) ON CONFLICT DO NOTHING"
-_ADMINISTRATORS: Final = "SELECT id FROM crm.users WHERE role = 'administrator' AND active AND deleted_at IS NULL"
 
 
 async def reminding(database: Database, clock: Clock, every: float = EVERY_S) -> None:
@@ -53,7 +52,7 @@ async def reminding(database: Database, clock: Clock, every: float = EVERY_S) ->
 
 async def send_due(tx: Tx) -> int:
     """Send the reminders that are due, and return their number."""
-    users = [row["id"] for row in await (await tx.connection.execute(_ADMINISTRATORS)).fetchall()]
+    users = await administrators(tx.connection)
     sent = 0
     for row in await _due(tx.connection) if users else ():
         if (await tx.connection.execute(_RECORD, row)).rowcount:

@@ -13,7 +13,7 @@ SERVICE: Final = "Customer service"
 COMMUNICATIONS: Final = "Communications"
 ROLES: Final = (LEAD, IT, SERVICE, COMMUNICATIONS)
 
-_CALL_BOARD: Final = (LEAD, "Call the board. If a member does not answer, call the substitute.")
+_CALL_BOARD: Final = (LEAD, "Call the people who decide. If one does not answer, call the substitute.")
 _SAFETY: Final = (LEAD, "Make sure that all people are safe. Call the emergency services if they are needed.")
 _SWITCH_CALLS: Final = (SERVICE, "Switch the calls to the second site, and make a test call.")
 _SEATS: Final = (SERVICE, "Call the partner for extra seats. Unlock the seats and hand out the invitations.")
@@ -55,7 +55,7 @@ _STEPS: Final = {
     ),
     "attack": (
         (IT, "Disconnect the affected machines from the network. Keep them and their logs as evidence."),
-        (LEAD, "Call the board by telephone. Do not use the company's e-mail or chat."),
+        (LEAD, "Call the people who decide, by telephone. Do not use the company's e-mail or chat."),
         (IT, "Revoke the affected devices, and change the passwords and access keys."),
         (IT, "Recover to a time before the attack, on a clean machine."),
         (LEAD, "Inform the police and the insurer. Check the deadline for reporting a data breach (GDPR: 72 hours)."),
@@ -109,33 +109,46 @@ _REPLY: Final = " If something is urgent, please reply to this e-mail."
 # An emergency desk has no second site, and serves the customers before the recovery.
 _AFTER_RECOVERY: Final = (
     (SERVICE, "Check that the application works, and enter when the service was restored."),
-    (COMMUNICATIONS, "Tell the customers that the service is back."),
-    (SERVICE, "Export the issues on the desk's start page, and enter them in the application."),
+    (COMMUNICATIONS, "Send the customers the all-clear."),
+    (SERVICE, "Answer the reports that wait on the desk's start page. Export the issues for the application."),
     _DAMAGE,
 )
+_MOVE_CALLS: Final = (SERVICE, "Move the calls to telephones that work, and make a test call.")
+_CALLS_BACK: Final = (SERVICE, "When your own telephones work again, move the calls back.")
 _STEPS_AT_DESK: Final = _STEPS | {
     "site-lost": (
         _SAFETY,
         _CALL_BOARD,
-        (SERVICE, "Move the calls to telephones that work, and make a test call."),
+        _MOVE_CALLS,
         _TELL,
         (IT, "Recover the application on another machine, with the printed recovery sheet."),
         *_AFTER_RECOVERY,
-        (SERVICE, "When the site is back, move the calls back."),
+        _CALLS_BACK,
     ),
     "database-down": (
-        (IT, "Run threefold status at the site, and find out what has failed."),
+        (IT, "Run threefold status on the application's server, and find out what has failed."),
         _CALL_BOARD,
         _TELL,
         (IT, "Restart the database, or recover it with the printed recovery sheet."),
         *_AFTER_RECOVERY,
     ),
+    "centre-lost": (
+        _SAFETY,
+        _CALL_BOARD,
+        _MOVE_CALLS,
+        (SERVICE, "Tell the agents where to work, and answer the urgent issues first."),
+        _TELL,
+        _CALLS_BACK,
+        _DAMAGE,
+    ),
 }
 
 
-def steps_of(scenario: str, *, at_desk: bool = False) -> list[dict[str, str]]:
-    steps = _STEPS_AT_DESK if at_desk else _STEPS
-    return [{"scenario": scenario, "owner": owner, "text": text} for owner, text in steps[scenario]]
+def steps_of(scenario: str, *, at_desk: bool = False, moves_calls: bool = True) -> list[dict[str, str]]:
+    """Return the steps of a scenario. Without ``moves_calls``, a desk's steps do not mention moving them."""
+    steps = (_STEPS_AT_DESK if at_desk else _STEPS)[scenario]
+    offered = [step for step in steps if moves_calls or step not in (_MOVE_CALLS, _CALLS_BACK)]
+    return [{"scenario": scenario, "owner": owner, "text": text} for owner, text in offered]
 
 
 def scripts_of(scenario: str, *, at_desk: bool = False) -> list[dict[str, str]]:
