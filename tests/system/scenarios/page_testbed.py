@@ -1,9 +1,9 @@
 """The hosts, the firewall and the stores that a how-to describes, in network namespaces.
 
 The page has the tables ``| host | address | site |`` and ``| from | to | port |``, and its settings in the first TOML
-block; a page without stores has the stores and keys of `TWO_SITES`. Settings and commands are used as written, with two
-changes: absolute paths lead into the folder of the host, and host names become addresses.
-Each store is `threefold storage serve` with TLS.
+block; a page without stores has the stores and keys of `TWO_SITES`. Settings and commands are used as written, with
+three changes: absolute paths lead into the folder of the host, host names become addresses, and an SFTP store gets its
+real user and host key. Such a store is OpenSSH with threefold-sftp, and a bucket is `threefold storage serve` with TLS.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import tomllib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import chdir, contextmanager
+from contextlib import ExitStack, chdir, contextmanager
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -26,19 +26,20 @@ import psycopg
 from tests.support.docs.pages import blocks, code_in, commands, table_rows
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, folder
 from tests.support.processes import Failed, Process, TimedOut, until
+from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.system.scenarios.netns import entered
 from tests.system.scenarios.network import Network
 from tests.system.scenarios.testbed import PORT, TIMEOUT_FACTOR, free_shared_memory
 from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
 TWO_SITES = "docs/howto/set-up-two-sites.md"
-STORE_SECRET = "the-secret-of-each-store"
+_STORE_SECRET = "the-secret-of-each-store"
 _TIMEOUT_S = 90 * TIMEOUT_FACTOR
 
 
 def _host_rows(page: str) -> list[list[str]]:
     own = list(table_rows(page, "host", "address", "site"))
-    stores = [row for row in table_rows(TWO_SITES, "host", "address", "site") if row[-1] == "a bucket"]
+    stores = [row for row in table_rows(TWO_SITES, "host", "address", "site") if row[-1].startswith("a store")]
     return own + [row for row in stores if row not in own]
 
 
@@ -74,6 +75,8 @@ class PageTestbed:
         self.authority, self.certificate, self.private_key = _certificates(home, list(self.addresses.values()))
         self.policy = "confirm"
         self._processes: list[Process] = []
+        self._sftp_servers: dict[str, SftpServer] = {}
+        self._stack = ExitStack()
         for host in self.addresses:
             (home / host).mkdir()
 
@@ -91,7 +94,21 @@ class PageTestbed:
 
     def write_settings(self, host: str) -> None:
         text = _settings_of(self.page).replace('"confirm"', f'"{self.policy}"')
+        for store in self.settings["store"]:
+            if server := self._sftp_servers.get(store["name"]):
+                text = text.replace(store["url"], f"{server.url}/crm").replace(store["host_key"], server.host_key)
         self.write(host, "/etc/threefold/crm.toml", self.localize(host, text))
+
+    def write_secrets(self, host: str, *passwords: str) -> None:
+        """Writes the stores' keys, and `PASSWORD` for each of these references, into the files of the settings."""
+        secrets = dict.fromkeys(passwords, PASSWORD)
+        for store in self.settings["store"]:
+            if server := self._sftp_servers.get(store["name"]):
+                secrets[store["private_key"]] = server.key_file.read_text()
+            else:
+                secrets |= {store["access_key_id"]: store["name"], store["secret_access_key"]: _STORE_SECRET}
+        for reference, secret in secrets.items():
+            self.write(host, reference.replace("file:", "/etc/threefold/"), secret, 0o600)
 
     def localize(self, host: str, text: str) -> str:
         """Adapts the paths and host names in a text of the page."""
@@ -129,16 +146,27 @@ class PageTestbed:
         return process.output
 
     async def start_stores(self) -> None:
-        """Starts each store on the host of its name. Its access key is its name, with the secret `STORE_SECRET`."""
+        """Starts each store on the host of its name."""
         for store in self.settings["store"]:
-            name, port = store["name"], urlsplit(store["endpoint"]).port or 443
-            listen = f"{self.addresses[name]}:{port}"
-            command = (
-                f"threefold storage serve --data disk --listen {listen} --bucket {urlsplit(store['url']).netloc} "
-                f"--tls-cert ../{self.certificate.name} --tls-key ../{self.private_key.name} --min-free {2**26}"
-            )
-            server = self.start(name, command, **{ENV_KEY: name, ENV_SECRET: STORE_SECRET})
-            await server.wait_for_output(listen, _TIMEOUT_S)
+            if store["url"].startswith("sftp:"):
+                self._start_sftp_server(store["name"])
+            else:
+                await self._start_bucket(store)
+
+    def _start_sftp_server(self, name: str) -> None:
+        server = openssh(host=self.addresses[name], port=22, folder=self.path(name, "disk"), keeps=True)
+        with self.net.namespaces[name].inside():
+            self._sftp_servers[name] = self._stack.enter_context(server)
+
+    async def _start_bucket(self, store: dict[str, str]) -> None:
+        name, port = store["name"], urlsplit(store["endpoint"]).port or 443
+        listen = f"{self.addresses[name]}:{port}"
+        command = (
+            f"threefold storage serve --data disk --listen {listen} --bucket {urlsplit(store['url']).netloc} "
+            f"--tls-cert ../{self.certificate.name} --tls-key ../{self.private_key.name} --min-free {2**26}"
+        )
+        server = self.start(name, command, **{ENV_KEY: name, ENV_SECRET: _STORE_SECRET})
+        await server.wait_for_output(listen, _TIMEOUT_S)
 
     def lose(self, *hosts: str) -> None:
         """Disconnects the hosts at the same moment, kills their processes and empties their disks."""
@@ -167,6 +195,7 @@ class PageTestbed:
             raise type(failed)(f"{failed}\n{output}\nblocked by the firewall: {self.net.blocked()}") from None
 
     def close(self) -> None:
+        self._stack.close()
         for host in self.addresses:
             self._kill(host)
 

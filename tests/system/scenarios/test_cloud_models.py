@@ -12,13 +12,14 @@ from typing import Any
 
 import pytest
 
+from tests.support.docs.pages import commands
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, binaries
 from tests.support.waiting import next_poll
 from tests.system.scenarios import clients
 from tests.system.scenarios.checker import Content, Ledger, check
 from tests.system.scenarios.netns import missing_requirement
-from tests.system.scenarios.page_testbed import STORE_SECRET, PageTestbed, firewall_of, first_block, page_testbed
+from tests.system.scenarios.page_testbed import PageTestbed, firewall_of, first_block, page_testbed
 from tests.system.scenarios.testbed import PORT, USER, run_without_waiting
 from threefold.postgres.server.process import Server
 
@@ -79,9 +80,11 @@ async def _protect(testbed: PageTestbed) -> None:
     await _start_primary(testbed)
     await testbed.start_stores()
     _write_settings(testbed, "dr")
-    while not testbed.commands[0].startswith("threefold check"):
+    while not testbed.commands[0].startswith("threefold store repair"):
         await testbed.run("dr", testbed.commands.pop(0), THREEFOLD_PASSPHRASE=_PASSPHRASE)
     _write_secrets(testbed, "dr")
+    for _ in ("S1", "S2"):
+        await testbed.run("dr", testbed.next_command("threefold store repair"))
     await testbed.run("dr", testbed.next_command("threefold check"))
     protect = testbed.start("dr", testbed.next_command("threefold protect"))
     await testbed.until(lambda: "streaming" in protect.output, "stream")
@@ -114,11 +117,7 @@ def _write_settings(testbed: PageTestbed, host: str) -> None:
 
 
 def _write_secrets(testbed: PageTestbed, host: str) -> None:
-    secrets = {testbed.settings["system"]["password"]: PASSWORD}
-    for store in testbed.settings["store"]:
-        secrets |= {store["access_key_id"]: store["name"], store["secret_access_key"]: STORE_SECRET}
-    for reference, secret in secrets.items():
-        testbed.write(host, reference.replace("file:", "/etc/threefold/"), secret, 0o600)
+    testbed.write_secrets(host, testbed.settings["system"]["password"])
 
 
 def _copy_settings(testbed: PageTestbed, host: str) -> None:
@@ -146,7 +145,9 @@ async def _check_protected_work(testbed: PageTestbed, *, lost_store: str) -> Non
     shown = await testbed.run("dr", testbed.next_command("threefold status"), code=None)
     assert f"{lost_store} does not answer" in " ".join(shown.split())
     assert f"crm at {testbed.settings['recovery']['site']}: degraded" in shown
-    assert testbed.commands == []
+    assert testbed.commands == [each.text for each in commands(f"{_PAGE}#run-a-sentinel")], (
+        "test_howto_system.py runs these"
+    )
 
 
 async def _fail_back(testbed: PageTestbed) -> None:

@@ -14,7 +14,7 @@ from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, binaries
 from tests.system.scenarios import clients
 from tests.system.scenarios.netns import missing_requirement
-from tests.system.scenarios.page_testbed import STORE_SECRET, TWO_SITES, PageTestbed, first_block, page_testbed
+from tests.system.scenarios.page_testbed import TWO_SITES, PageTestbed, first_block, page_testbed
 from tests.system.scenarios.testbed import PORT, run_without_waiting
 from threefold.postgres.server.process import Server
 
@@ -89,14 +89,11 @@ async def _protect(testbed: PageTestbed) -> None:
     await testbed.start_stores()
     testbed.write_settings("dr")
     testbed.write("dr", "/etc/ssl/provider-ca.pem", testbed.authority.read_text())
-    for command in commands(f"{TWO_SITES}#3-write-the-settings"):
-        await testbed.run("dr", command.text, THREEFOLD_PASSPHRASE="kept on paper in another town")
     system, source = testbed.settings["system"], testbed.settings["source"]
-    secrets = dict.fromkeys([system["password"], source["password"], source["passwords"]["shop"]], PASSWORD)
-    for store in testbed.settings["store"]:
-        secrets |= {store["access_key_id"]: store["name"], store["secret_access_key"]: STORE_SECRET}
-    for reference, secret in secrets.items():
-        testbed.write("dr", reference.replace("file:", "/etc/threefold/"), secret, 0o600)
+    for command in commands(f"{TWO_SITES}#3-write-the-settings"):
+        if command.text.startswith("threefold store repair"):
+            testbed.write_secrets("dr", system["password"], source["password"], source["passwords"]["shop"])
+        await testbed.run("dr", command.text, THREEFOLD_PASSPHRASE="kept on paper in another town")
     protect = testbed.start("dr", testbed.next_command("threefold protect"))
     await testbed.until(lambda: "streaming" in protect.output, "stream")
     for statement in wait_for_stores.splitlines():
