@@ -20,7 +20,7 @@ from threefold_crm.request_context import Row
 from threefold_crm.sql.crm_database import Database
 
 _READ_TIMEOUT_S: Final = 3.0
-_SETTINGS: Final = "SELECT customer_words, zone FROM crm.settings, crm.office"
+_SETTINGS: Final = "SELECT coalesce(customer_words, '{}') AS customer_words, zone FROM crm.settings, crm.office"
 _INCIDENTS: Final = """
     SELECT state = 'open' AS is_open, began_at, coalesce(restored_at, resolved_at) AS ended_at, next_update_at,
            public_text, public_at

@@ -224,7 +224,7 @@ def _desk_footer(mail: Mapping[str, Any], identity: Identity) -> list[tuple[str,
 
     They never link to the issue, because the customers of a desk have no login.
     """
-    words = CustomerWords(mail["customer_words"])
+    words = CustomerWords(mail["customer_words"] or {})
     base = identity.public_url.rstrip("/")
     lines = [
         (words.reply_line(reads_mailbox=identity.reads_mailbox), ""),

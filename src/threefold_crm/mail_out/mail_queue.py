@@ -115,7 +115,7 @@ async def mark_bounced(tx: Tx, message_id: str, reason: str) -> bool:
 async def customer_words(connection: Connection) -> CustomerWords:
     """Read the texts for customers, which the company can replace at an emergency desk."""
     (row,) = await (await connection.execute("SELECT customer_words FROM crm.settings")).fetchall()
-    return CustomerWords(row["customer_words"])
+    return CustomerWords(row["customer_words"] or {})
 
 
 async def customer_of(connection: Connection, contact: UUID) -> Row:

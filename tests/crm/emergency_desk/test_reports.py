@@ -19,6 +19,7 @@ from tests.support.crm.statements import Answer, World, world
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import SiteHeartbeat
 from threefold_crm.crm_services import Offers
+from threefold_crm.datalog import hash_chains
 from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.emergency_desk import waiting_reports
 from threefold_crm.emergency_desk.public_status import status_of
@@ -205,6 +206,10 @@ async def test_every_text_for_customers_can_be_replaced(office: Office, tmp_path
     assert (reply, receipt, notice[:-1]) == (["Gut", *footer], ["<ü>", *footer], ["<ü>", *footer, "<ü>"])
     assert (mails[0]["Reply-To"], "mailto" in mails[2]["List-Unsubscribe"]) == (None, False)
     assert "<ü>" not in mails[2].get_body(("html",)).get_content()
+
+    async with desk.crm.database.read() as connection:
+        assert (await hash_chains.verify(connection)).sound
+    assert "Ruft an" in await office.read("/admin/audit/changes")
 
     office.pages.actor = replace(office.pages.actor, role=UserRole.EMPLOYEE)
     with pytest.raises(Forbidden):

@@ -205,8 +205,8 @@ async def test_waves_go_by_priority_in_the_customers_language(desk: Desk, inbox,
         "Shared": attempts.OPTED_OUT,
         "Caller": attempts.NO_ADDRESS,
     }
-    entries = [each for each in await desk.timeline() if re.search(r"wave \d", each)]
-    assert [each[11:23] for each in entries] == [f"wave {n} {what}" for n in "123" for what in ("start", "ended")]
+    entries = [each for each in await desk.timeline() if re.search(r"group \d", each)]
+    assert [each[11:24] for each in entries] == [f"group {n} {what}" for n in "123" for what in ("start", "ended")]
     assert entries[-1] == "Message 1: group 3 ended: 1 sent, 0 failed, 4 left out."
     assert expected in text_of(await desk.pages.ask("GET", f"/records/contacts/{urgent['id']}"))
 
