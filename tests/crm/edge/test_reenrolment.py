@@ -5,16 +5,20 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 from typing import Any
 from uuid import UUID, uuid4
 
 import pytest
 import pytest_asyncio
+from psycopg.conninfo import make_conninfo
 
 from tests.support.crm.edge_client import Answer, Authenticator, Client, Key
 from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm
 from tests.support.waiting import Polls
+from threefold.features.desk_feed.desk_health import check_sign_ins
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.output.finding import Severity
 from threefold_crm.edge import devices, reenrolment, user_sessions
 from threefold_crm.emergency_desk import absent_people
 from threefold_crm.model.permissions import SYSTEM
@@ -264,4 +268,14 @@ async def test_the_desk_names_who_should_sign_in(desk: Crm, admin: Client) -> No
 
     assert away.with_password().status == earlier.sign_in().status == 200
     assert set(await named()) == {"Invited", "Revoked"}
-    assert "Invited has never signed in; " in await absent_people.read_in_words(desk.cluster.dsn(), None)
+
+    note, reminder = await check_sign_ins(context_of(desk.cluster.dsn()))
+    assert "Invited has never signed in; " in note.cause
+    assert (note.is_fault, note.is_reminder, reminder.is_reminder) == (False, False, True)
+    (without_tables,) = await check_sign_ins(context_of(make_conninfo(desk.cluster.dsn(), dbname="template1")))
+    assert without_tables.severity is Severity.UNKNOWN
+
+
+def context_of(dsn: str) -> Any:
+    crm = SimpleNamespace(dsn=dsn, password=None, public_url="https://desk.example.com")
+    return SimpleNamespace(settings=SimpleNamespace(desk=SimpleNamespace(here=True), crm=crm), timeout_s=60)

@@ -16,7 +16,7 @@ from threefold.kernel import local_files
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command, FreeText, Remedy, RunsAs
-from threefold.kernel.output.words import moment
+from threefold.kernel.output.words import moment, plural
 from threefold.kernel.parsing.json_records import load_record
 from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.protect.reports.check_results import DAY_S, HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
@@ -173,6 +173,8 @@ def _age_of_feed(state: DeskState, remedy: str) -> Finding:
     if not state.fed_at:
         return Finding(_FEED, Severity.NOTE, "the emergency desk waits for a feed", remedy, subject="desk")
     cause = f"the emergency desk was last fed at {_time(state.fed_at)}"
+    if state.left_out:
+        cause += f", without {plural(state.left_out, 'invalid row')}"
     if state.has_old_feed:
         return Finding(_FEED, Severity.WARNING, cause, remedy, _OUTDATED, "desk", min_delay_s=_RETRY_S)
     return Finding(_FEED, Severity.OK, cause, subject="desk")
