@@ -30,6 +30,7 @@ from threefold_crm.edge.rate_limits import BucketRate, Buckets
 from threefold_crm.edge.running_requests import RunningRequests
 from threefold_crm.edge.site_status import SELECT_STATE, SiteInfo, SiteStatus
 from threefold_crm.edge.user_sessions import Lifetimes
+from threefold_crm.emergency_desk.issues import REPORT_PATH
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection
 from threefold_crm.sql.crm_database import Database
@@ -138,7 +139,8 @@ class Edge:
 
     def page_of(self, request: Request, problem: ProblemDetails) -> Response | None:
         """The error as an HTML page if a browser navigated here; None: answer with problem+json."""
-        if headers.RequestHeaders(request.scope["headers"]).navigates(request.method):
+        is_form = request.url.path == REPORT_PATH  # the only form that a browser sends without a script
+        if is_form or headers.RequestHeaders(request.scope["headers"]).navigates(request.method):
             return self.problem_page(request, problem.content())
         return None
 
