@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from datetime import datetime
+from itertools import groupby
 from typing import Annotated, Any, Final, Literal
 from uuid import UUID
 
@@ -53,6 +54,12 @@ _OPTIONS: Final = {
 }
 _OTHER_KIND: Final = "`refuse` (default) a file that holds another kind of records, or `import` what fits."
 _INCOMPLETE: Final = "`refuse` (default) tickets that would lack their customer or their date, or `import` them."
+_ASKED_OPTIONS: Final = {
+    import_rules.NAMELESS_ROWS: "Rows of contacts with only an address or a number `continue` the contact above, or are"
+    " `separate` contacts. Required if the import asks.",
+    import_rules.SHARED_ADDRESSES: "Different names with one email address are `separate` contacts, or the `same` one."
+    " Required if the import asks.",
+}
 _MEANINGS: Final = (
     'What the values of columns mean, as in `{"Newsletter": {"no": "no_advertising"}}`. `*` is any other value.'
     + "".join(f" For {topic}: `{'`, `'.join(each)}`." for topic, each in value_questions.MEANINGS.items())
@@ -104,6 +111,12 @@ class Map(RequestModel):
     zone: Annotated[Zone | None, Constraint(default=None, description=_ZONE)]
     currency: Annotated[_Currency | None, Constraint(default=None, description=_CURRENCY)]
     incomplete: Annotated[Literal["refuse", "import"] | None, Constraint(default=None, description=_INCOMPLETE)]
+    nameless_rows: Annotated[
+        Literal["continue", "separate"] | None, Constraint(default=None, description=_ASKED_OPTIONS["nameless_rows"])
+    ]
+    shared_addresses: Annotated[
+        Literal["separate", "same"] | None, Constraint(default=None, description=_ASKED_OPTIONS["shared_addresses"])
+    ]
     meanings: Annotated[_Meanings | None, Constraint(default=None, description=_MEANINGS)]
 
 
@@ -238,7 +251,11 @@ def _import_error(row: Row) -> Invalid:
     """Return the error for a refused import: the faults of the whole file if there are any, else those of rows."""
     if losses := [fault for fault in row["faults"] if fault["row"] == 0]:
         what = "; ".join(fault["what"] for fault in losses)
-        return Invalid(what, {losses[0]["column"]: what}, hint=losses[0]["hint"])
+        fields = {
+            column: "; ".join(fault["what"] for fault in faults)
+            for column, faults in groupby(losses, lambda fault: fault["column"])
+        }
+        return Invalid(what, fields, hint="; ".join(dict.fromkeys(fault["hint"] for fault in losses)))
     problems: dict[str, str] = {}
     for fault in row["faults"][:_MAX_FAULTS_IN_ERROR]:
         place = f"row {fault['row']}" + (f", {fault['column']}" if fault["column"] else "")
@@ -269,6 +286,11 @@ def _upload_parameters(kind: RecordType) -> tuple[Param, ...]:
     own = [Param("meanings", f"JSON. {_MEANINGS}", Json[_Meanings])] if kind.name in import_choices.KINDS else []
     if kind.name == import_kinds.TICKETS:
         own += [Param("zone", _ZONE, Zone), Param("incomplete", _INCOMPLETE, params.choice(*import_kinds.OTHER_KIND))]
+    if kind.name == "contacts":
+        own += [
+            Param(name, about, params.choice(*import_rules.ASKED_OPTIONS[name]))
+            for name, about in _ASKED_OPTIONS.items()
+        ]
     if kind.field("currency"):
         own.append(Param("currency", _CURRENCY, _Currency))
     return (*_UPLOAD_PARAMETERS, duplicates, *own)

@@ -12,9 +12,17 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from threefold_crm.exchange import column_names, consent_words, foreign_words, import_cells, import_rules
+from threefold_crm.exchange import (
+    column_names,
+    consent_words,
+    dialling_codes,
+    foreign_words,
+    import_cells,
+    import_rules,
+    shared_addresses,
+)
 from threefold_crm.exchange.column_words import UNKNOWN, folded, terms, words_of
-from threefold_crm.exchange.import_rules import ESTIMATED, FIRST_FILLED, OPT_OUTS, PHONES
+from threefold_crm.exchange.import_rules import CALLING_CODE, ESTIMATED, FIRST_FILLED, OPT_OUTS, PHONES
 from threefold_crm.model import opt_outs
 from threefold_crm.model.record_types import RECORD_TYPES, RecordType
 
@@ -135,7 +143,17 @@ def propose(kind: RecordType, header: Sequence[str], sample: Sequence[Sequence[s
         for at, column in _decided(target, several, header).items():
             if not columns[at].field or (column.field and target in _EVIDENT and _is_evident(target, several, at)):
                 columns[at] = column
+    if any(column.field in PHONES for column in columns):
+        columns = [_code_column(name, [row[at] for row in sample]) or columns[at] for at, name in enumerate(header)]
     return _without_second_amount(columns)
+
+
+def _code_column(name: str, cells: Sequence[str]) -> Column | None:
+    """Return the proposal for a column with the calling codes or the area codes of telephone numbers."""
+    fields = dialling_codes.possible_fields(name, list(filter(None, map(import_cells.clean, cells))))
+    if len(fields) > 1:
+        return Column("", "The values can be calling codes or area codes.", CALLING_CODE)
+    return Column(fields[0], "The code is joined to its telephone number.") if fields else None
 
 
 def questions(header: Sequence[str], columns: Sequence[Column]) -> dict[str, str]:
@@ -151,6 +169,10 @@ def _question(field: str, names: Sequence[str]) -> str:
     if field in _OF_DEALS:
         which = "it, or leave it out" if len(names) == 1 else "the right one, or leave them out"
         return f"the column “{'” or “'.join(names)}” may hold {_OF_DEALS[field]}: choose this field for {which}"
+    if field == CALLING_CODE:
+        return (
+            f"{' and '.join(names)} may hold calling codes or area codes: choose one of these fields, or leave it out"
+        )
     if len(names) > 1 and field not in PHONES:
         return f"the columns {' and '.join(names)} fit equally well: choose one"
     return f"{' and '.join(names)} may be about another person: choose this field for it, or leave it out"
@@ -182,7 +204,10 @@ def _candidates(
 ) -> tuple[dict[str, _Candidate], str]:
     """The fields that a column can be, and the reason if it gets none of them."""
     filled = [value for value in values if value]
-    meant = _by_values(column_names.meaning(kind, name, source), name, filled)
+    meant = column_names.meaning(kind, name, source)
+    if meant and meant.target == "email":
+        filled = [value for value in filled if "@" in value or not shared_addresses.is_placeholder(value)]
+    meant = _by_values(meant, name, filled)
     if meant is None and column_names.meaning(kind, name):
         return {}, "The name has another meaning in this file."
     if meant and _fits(meant.target, name, filled):

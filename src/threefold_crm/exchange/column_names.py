@@ -52,9 +52,11 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
         "middle_name": "middle name, =additional name, weitere vornamen, zweiter vorname, deuxième prénom,"
         "segundo nombre, =secondo nome, middelste naam, tussenvoegsel, namenszusatz",
         "last_name": "last name, family name, =nom, nom de famille, =last",
-        "email": "email, email address, email 1, email from, posta elettronica, indirizzo posta elettronica",
+        "email": "email, email address, email 1, email from, posta elettronica, indirizzo posta elettronica"
+        "| =email_ids.email_id",
         "phone": "phone, phone number, phone 1, telefone comercial |||| mobile ||| ? =home, =privat, =residencial,"
-        "=contact number, =contact no, =ufficio, =abitazione, =particular, =sms, =ddi number",
+        "=contact number, =contact no, =ufficio, =abitazione, =particular, =sms, =ddi number,"
+        "=number (contact numbers), =phone_nos.phone",
         "other_phones": "=other phones, =other phone numbers",
         "role": "job title, position, organization title, organization 1 title, jobbezeichnung, stellenbezeichnung,"
         "functieomschrijving, posizione lavorativa, qualifica, designation | role, job, beruf, occupation, profession,"

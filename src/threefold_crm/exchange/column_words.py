@@ -44,7 +44,7 @@ _VOCABULARY: Final = """
     phone телефон landline festnetz
     mobile cell mobil handy portable móvil mobiel mobiele cellulare celular gsm
     fax faxe telefax télécopie pager
-    main primary haupt principal principale hoofd preferred default
+    main primary haupt principal principale hoofd preferred default primär primäre primäres primaire primario
     work business office direct geschäftlich geschäft büro dienstlich arbeit bureau professionnel travail oficina
     work trabajo ufficio lavoro werk zakelijk escritório trabalho
     home personal personnel private privat domicile privé casa particular abitazione thuis residencial
@@ -72,7 +72,7 @@ _VOCABULARY: Final = """
     owner vertriebsmitarbeiter vendeur verkoper vendedor assigned zugewiesen assigné asignado assegnato toegewezen
     owner atribuído zugewiesene zugewiesener toegekende
     user benutzer utilisateur usuario utente gebruiker
-    number nr nummer numéro anzahl aantal
+    number nr nummer nummern numéro anzahl aantal
     code código codice
     id
     external externe externo esterno

@@ -10,15 +10,18 @@ the name of the stage. Several such columns narrow the result together: "Closed:
 
 from __future__ import annotations
 
+import json
 import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from functools import lru_cache, partial
+from itertools import product
 from typing import Any, Final
 
 from threefold_crm.exchange import (
     column_mapping,
     consent_words,
+    dialling_codes,
     foreign_words,
     import_cells,
     import_rules,
@@ -26,7 +29,7 @@ from threefold_crm.exchange import (
 )
 from threefold_crm.exchange.column_words import terms
 from threefold_crm.exchange.foreign_words import CLOSED
-from threefold_crm.exchange.import_rules import OPT_OUTS, RowError
+from threefold_crm.exchange.import_rules import CALLING_CODE, CODES, OPT_OUTS, RowError
 from threefold_crm.model import field_validation, opt_outs, phone_numbers, written_numbers, written_values
 from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.opt_outs import NO_CALLS
@@ -130,19 +133,27 @@ class ConsentReader:
 class PhoneReader:
     """Reads a contact's telephone numbers from the rows of one file.
 
-    ``positions`` lists the columns with numbers, the best first. ``others`` is the field for further numbers.
+    ``fields`` has the field of each column. ``positions`` lists the columns with numbers, the best first. ``others`` is
+    the field for further numbers.
     """
 
-    def __init__(self, header: Sequence[str], positions: Sequence[int], others: Field, notes: Counter[str]) -> None:
+    def __init__(
+        self, header: Sequence[str], fields: Sequence[str], positions: Sequence[int], others: Field, notes: Counter[str]
+    ) -> None:
         self._header, self._others, self._notes = header, others, notes
+        self._codes: dict[int, list[tuple[str, int]]] = {at: [] for at in positions}  # the field and column of each
+        for field in CODES:
+            codes = [at for at, each in enumerate(fields) if each == field]
+            for at in positions:
+                self._codes[at] += [(field, each) for each in dialling_codes.columns_for(header, at, positions, codes)]
         # "Phone 1 - Label" says what kind of number "Phone 1 - Value" is.
         labels = {terms(name) - {"type"}: at for at, name in enumerate(header) if "type" in terms(name)}
         self._columns = [(at, labels.get(terms(header[at]) - {"value", "number"})) for at in positions]
 
-    def read(self, row: int, cells: Sequence[str], values: dict[str, Any]) -> list[RowError]:
-        """Adds the numbers to ``values``. Only a fault in the first number makes the row bad."""
+    def read(self, row: int, table: Sequence[Sequence[str]], values: dict[str, Any]) -> list[RowError]:
+        """Adds the numbers in a record's rows to ``values``. Only a fault in the first number makes the record bad."""
         numbers: list[str] = []
-        for at, label_at in self._columns:
+        for cells, (at, label_at) in product(table, self._columns):
             if not cells[at] or not (text := import_cells.clean(cells[at])):
                 continue
             if text[0].isalpha() and (opt_out := _opt_out_in(text)):
@@ -158,12 +169,22 @@ class PhoneReader:
                     return [RowError(row, column, str(error), FORMAT_AS_TEXT if "spreadsheet" in str(error) else "")]
                 self._notes[f"the number in “{column}” cannot be read and is left out"] += 1
                 continue
-            numbers = found + numbers if label.startswith("*") else numbers + found  # Google marks the preferred one
+            if self._codes[at]:
+                found = self._with_codes(found, at, cells)
+            place = 0 if label.startswith("*") else len(numbers)  # Google marks the preferred one
+            numbers[place:place] = found
         if numbers:
             values["phone"] = numbers[0]
         if len(numbers) > 1:
             values["other_phones"] = self._further(numbers) or None
         return []
+
+    def _with_codes(self, numbers: list[str], at: int, cells: Sequence[str]) -> list[str]:
+        codes = [(field, text) for field, each in self._codes[at] if (text := import_cells.clean(cells[each][:60]))]
+        whole = [dialling_codes.joined(number, codes) for number in numbers]
+        if codes and whole == numbers and any(map(dialling_codes.lacks_code, numbers)):
+            self._notes["a calling code or an area code does not fit its number and is left out"] += 1
+        return whole
 
     def _further(self, numbers: list[str]) -> list[str]:
         most = self._others.maximum
@@ -180,6 +201,8 @@ class PhoneReader:
             raise InvalidValue(SHORTENED)
         if import_cells.is_error(text) or written_values.is_spreadsheet_error(text):
             raise InvalidValue(ERROR)
+        if text.startswith("[{"):
+            text = ";".join(_listed_numbers(text[:_MAX_CELL]))
         parts = list(filter(None, map(str.strip, _SEPARATOR.split(text[:_MAX_CELL]))))
         voice = [part for part in parts if "fax" not in terms(label) and not re.search("(?i)(?<!/)fax", part)]
         self._notes["a fax number is left out"] += len(voice) < len(parts)
@@ -187,6 +210,17 @@ class PhoneReader:
         numbers = list(filter(is_phone, read))
         self._notes["a text that is no telephone number is left out"] += len(numbers) < len(list(filter(None, read)))
         return numbers
+
+
+def _listed_numbers(text: str) -> list[str]:
+    """Read Twenty's further numbers: [{"number": "40612345", "callingCode": "+47"}]."""
+    try:
+        return [
+            dialling_codes.joined(each["number"], [(CALLING_CODE, each.get("callingCode") or "")])
+            for each in json.loads(text)
+        ]
+    except (ValueError, TypeError, KeyError, RecursionError):
+        raise InvalidValue("must be a telephone number") from None
 
 
 def is_phone(text: str) -> bool:

@@ -24,6 +24,7 @@ _NO_VALUE: Final = frozenset(
     | {"(No value)", "undefined", "-", "--", "\u2013", "\u2014", "-None-"}
     | {"<NA>", "<null>", "<NULL>", "(NULL)", "[NULL]", "NaT", "(blank)", "(empty)", "(leer)", "(Leer)", "k.A.", "k. A."}
     | {"0000-00-00", "0000-00-00 00:00:00"}  # MySQL
+    | {"[]"}  # Twenty
 )
 # Vtiger also writes "Accounts::::accountname====", and SharePoint "12;#".
 _LINK_PREFIX: Final = re.compile(r"^(?:[A-Z][A-Za-z]+:{3,4}(?:\w+====)?(?=[^:\s])|\d+;#)")

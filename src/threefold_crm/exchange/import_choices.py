@@ -173,7 +173,10 @@ def _chosen_columns(row: Row, choices: ImportChoices) -> list[Column]:
     columns = []
     for column, target in zip(old, chosen, strict=True):
         if target is None:
-            is_settled = column.question in newly_chosen and column.question not in import_rules.PHONES
+            is_settled = column.question in newly_chosen and column.question not in (
+                *import_rules.PHONES,
+                *import_rules.CODES,
+            )
             columns.append(Column("", CHOSEN) if is_settled else column)
         else:
             columns.append(column if target == column.field and not column.question else Column(target, CHOSEN))

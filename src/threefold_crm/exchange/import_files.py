@@ -21,9 +21,10 @@ from uuid import UUID
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
-from threefold_crm.exchange import column_names, csv_reading, import_cells
+from threefold_crm.exchange import column_names, import_cells
 from threefold_crm.exchange.csv_reading import CsvSheet
 from threefold_crm.exchange.import_rules import RowError
+from threefold_crm.exchange.table_layout import TableRow
 from threefold_crm.model.crm_errors import Conflict
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Tx
@@ -100,9 +101,16 @@ async def delete_rows(tx: Tx, import_id: UUID) -> None:
 
 
 async def store_rows(
-    tx: Tx, import_id: UUID, name: str, upload: tuple[IO[bytes], CsvSheet], reasons: AsyncIterator[list[RowError]]
+    tx: Tx,
+    import_id: UUID,
+    name: str,
+    upload: tuple[Iterator[list[TableRow]], CsvSheet],
+    reasons: AsyncIterator[list[RowError]],
 ) -> None:
-    """Store the rows of the upload that have a reason, as a file that can be corrected and imported."""
+    """Store the records of the upload that have a reason, as a file that can be corrected and imported.
+
+    ``upload`` yields the rows of each record.
+    """
     with tempfile.TemporaryFile("w+", encoding="utf-8") as listed, tempfile.TemporaryFile() as out:
         async for batch in reasons:
             for number, several in groupby(batch, lambda reason: reason.row):
@@ -116,17 +124,19 @@ def _sentence(reason: RowError) -> str:
     return (f"{reason.column}: " if reason.column else "") + reason.what + (f" ({reason.hint})" if reason.hint else "")
 
 
-def _write_rows(upload: IO[bytes], sheet: CsvSheet, reasons: Iterator[tuple[int, str]], out: IO[bytes]) -> None:
+def _write_rows(
+    records: Iterator[list[TableRow]], sheet: CsvSheet, reasons: Iterator[tuple[int, str]], out: IO[bytes]
+) -> None:
     text = io.TextIOWrapper(out, "utf-8-sig", errors="replace", newline="")
     # All cells are quoted, so that a spreadsheet that expects another delimiter cannot split a formula off a cell.
     writer = csv.writer(text, delimiter=sheet.delimiter, quoting=csv.QUOTE_ALL)
     own = len(column_names.ERROR_COLUMNS)
     start = own if sheet.header[:own] == column_names.ERROR_COLUMNS else 0  # the upload is such a file
     writer.writerow([*column_names.ERROR_COLUMNS, *map(import_cells.escape_raw, sheet.header[start:])])
-    rows = csv_reading.rows(upload, sheet)
     for number, reason in reasons:
-        cells = next(row.cells for row in rows if row.number == number)
-        writer.writerow([import_cells.escape(reason), number, *map(import_cells.escape_raw, cells[start:])])
+        for row in next(rows for rows in records if rows[0].number == number):
+            why = reason if row.number == number else f"continues row {number}"
+            writer.writerow([import_cells.escape(why), row.number, *map(import_cells.escape_raw, row.cells[start:])])
     text.detach()
 
 

@@ -25,7 +25,12 @@ from threefold_crm.model.record_types import RECORD_TYPES, Field, RecordType
 TICKETS: Final = "queries"
 OTHER_KIND: Final = ("refuse", "import")
 # These options are present only if they are given. The page sets ``confirm``, which the API does not offer.
-_OPTIONAL: Final = {"other_kind": OTHER_KIND, "incomplete": OTHER_KIND, "confirm": ("all",)}
+_OPTIONAL: Final = {
+    "other_kind": OTHER_KIND,
+    "incomplete": OTHER_KIND,
+    "confirm": ("all",),
+    **import_rules.ASKED_OPTIONS,
+}
 _TYPED: Final = ("zone", "currency")
 OPTIONS: Final = (*import_rules.OPTIONS, *_OPTIONAL, *_TYPED)
 _MEANINGS_HINT: Final = "say what its values mean with the parameter `meanings`"

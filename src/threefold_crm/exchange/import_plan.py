@@ -19,10 +19,12 @@ from itertools import islice
 from typing import IO, Any, Final
 
 from threefold.kernel.output.words import plural
-from threefold_crm.exchange import csv_reading, import_rules, import_values, table_layout
+from threefold_crm.exchange import csv_reading, import_rules, import_values, shared_addresses, table_layout
+from threefold_crm.exchange.continued_rows import RowGroups
 from threefold_crm.exchange.csv_reading import CsvSheet
-from threefold_crm.exchange.import_rules import RowError
+from threefold_crm.exchange.import_rules import NAMELESS_ROWS, SHARED_ADDRESSES, RowError
 from threefold_crm.exchange.import_values import RowConverter, RowFormat
+from threefold_crm.exchange.table_layout import TableRow
 from threefold_crm.model.record_types import RECORD_TYPES
 from threefold_crm.request_context import Row, Tx
 
@@ -36,7 +38,7 @@ _MAX_BLANK_LISTED: Final = 100
 _STAGED: Final = {
     "contacts": "full_name text, name_is text, email text, phone text, role text, language text, account text,"
     " account_id text, do_not_contact boolean, consent_mail boolean, consent_phone boolean, id text,"
-    " other_phones text[], no_advertising boolean, no_calls boolean",
+    " other_phones text[], no_advertising boolean, no_calls boolean, aliases text[]",
     "accounts": "name text, industry text, country text, city text, employees integer, website text,"
     " owner uuid, no_owner boolean, id text",
     "products": "sku text, name text, category text, description text, price_cents bigint, currency text, id text",
@@ -51,6 +53,11 @@ _PROBLEMS: Final = {
     "required": ("is required", ""),
 }
 _NOT_SAVED: Final = "the row's opt-out is not saved"
+_CONTINUES: Final = "the values continue the record above, and are read with it"
+_OTHER_PEOPLE: Final = (
+    "a person in the record's list of contacts is left out; choose the columns of that list to import it"
+)
+_SHARES_ADDRESS: Final = "other people have the same address; “Do not contact” of one of them stops all notices to it"
 HAS_OPT_OUT: Final = "(do_not_contact OR no_advertising OR no_calls)"  # SQL, for a staged contact
 _OPT_OUT_NOTES: Final = {
     "do_not_contact": "“Do not contact” (which stops notices of incidents)",
@@ -58,6 +65,10 @@ _OPT_OUT_NOTES: Final = {
     "no_calls": "“No calls” (not “Do not contact”: it does not stop e-mail)",
 }
 UNKNOWN_CURRENCY: Final = RowError(0, "currency", "the file does not name the currency of all its amounts")
+_NAMELESS_HINT: Final = (
+    f"add {NAMELESS_ROWS}=continue if such rows belong to the contact above, or {NAMELESS_ROWS}=separate"
+)
+_SHARED_HINT: Final = f"add {SHARED_ADDRESSES}=separate if these are different people, or {SHARED_ADDRESSES}=same"
 _LACKS_CURRENCY: Final = "verdict = 'create' AND value_cents > 0 AND currency IS NULL"
 _DEAL_NOTES: Final = {
     "the amount has no currency and is read as EUR; the option `currency` names another one": _LACKS_CURRENCY,
@@ -102,14 +113,32 @@ def same_name(text: str) -> str:
     return rf"""CASE WHEN {text} ~ '[^\u0001-\u024f\u1e00-\u206f]' THEN lower({text}) ELSE crm.bare({text}) END"""
 
 
-def lookup(kind: str) -> str:
-    """SQL: the ids of the existing records that the row ``s`` describes. Each alternative uses an index."""
+def existing(kind: str) -> str:
+    """SQL: the ids of the existing records that the row ``s`` of an import describes, with their ``rank``.
+
+    An address that several people have finds only the row's own person. An address that is not saved finds a contact
+    with the same name.
+    """
+    if kind != "contacts":
+        return lookup(kind)
+    return f"""{lookup(kind, by_address="s._contacts IS NULL AND s.faults IS NULL")}
+        UNION ALL SELECT unnest(s._contacts), 0
+        UNION ALL (SELECT t.id, 3 FROM crm.contacts t WHERE s.aliases IS NOT NULL AND t.deleted_at IS NULL
+            AND t.full_name = s.full_name AND lower(t.email) = ANY(s.aliases)
+            AND (t.account_id = s._account) IS NOT FALSE OFFSET 0)"""
+
+
+def lookup(kind: str, by_address: str = "true") -> str:
+    """SQL: the ids of the existing records with the key of the row ``s``. Each alternative uses an index.
+
+    ``by_address``: the condition under which an email address identifies a contact.
+    """
     alternatives = {
         "accounts": [f"crm.name_key(t.name) = crm.name_key(s.name) AND {same_name('t.name')} = {same_name('s.name')}"],
         "products": ["t.sku = s.sku"],
         "deals": ["t.account_id = coalesce(s._account, s._substitute) AND lower(t.name) = lower(s.name)"],
         "contacts": [
-            "crm.email_key(t.email) = crm.email_key(s.email) AND lower(t.email) = s.email",
+            f"{by_address} AND crm.email_key(t.email) = crm.email_key(s.email) AND lower(t.email) = s.email",
             f"""s.phone IS NOT NULL AND t.phone <> '' AND (s.email IS NULL OR t.email = '')
                 AND crm.person_key(t.full_name, t.phone) = crm.person_key(s.full_name, s.phone)
                 AND (crm.digits(t.phone) = crm.digits(s.phone)
@@ -126,7 +155,10 @@ def lookup(kind: str) -> str:
 
 
 class ImportPlan:
-    """The rows of one file. ``passed``: the first rows that are no records, each with the reason."""
+    """The rows of one file.
+
+    ``passed``: the first rows that are no records, each with the reason. ``asked_rows``: the rows of a question.
+    """
 
     def __init__(self, tx: Tx, reading: RowFormat) -> None:
         self.tx = tx
@@ -135,7 +167,13 @@ class ImportPlan:
         self.passed: list[tuple[int, str]] = []
         self.last_row = 0
         self.has_accounts = self.kind in ("contacts", "deals")
+        self.asked_rows: list[int] = []
         self._reader = RowConverter(reading, {})
+        self._groups = RowGroups(reading, self._reader.consent.may_opt_out)
+
+    def records(self, file: IO[bytes], sheet: CsvSheet) -> Iterator[list[TableRow]]:
+        """Yield the rows of each record."""
+        return self._groups.of(csv_reading.rows(file, sheet))
 
     async def run(self, statement: str) -> list[Row]:
         cursor = await self.tx.connection.execute(statement.encode())
@@ -152,7 +190,7 @@ class ImportPlan:
             self._reader = RowConverter(
                 self.reading, await asyncio.to_thread(import_values.survey, self.reading, cells)
             )
-        await self.run("DROP TABLE IF EXISTS pg_temp.staged, pg_temp.named, pg_temp.planned")
+        await self.run("DROP TABLE IF EXISTS pg_temp.staged, pg_temp.named, pg_temp.sharers, pg_temp.planned")
         await self.run(f"CREATE TEMP TABLE staged (row integer, faults text, {_STAGED[self.kind]}) ON COMMIT DROP")
         staged, done = self._staged_rows(file, sheet), 0
         async with self.tx.connection.cursor() as cursor, cursor.copy("COPY staged FROM STDIN (FORMAT csv)") as copy:
@@ -164,22 +202,31 @@ class ImportPlan:
 
     def _staged_rows(self, file: IO[bytes], sheet: CsvSheet) -> Iterator[tuple[Any, ...]]:
         names = [column.split()[0] for column in _STAGED[self.kind].split(",")]
-        for number, cells, passed, error in csv_reading.rows(file, sheet):
+        for group in self.records(file, sheet):
+            number, cells, passed, error = group[0]
             if passed:
                 self._pass_over(number, passed)
                 continue
+            if len(group) > 1:
+                self._reader.notes[_CONTINUES] += len(group) - 1
+            if left_out := self._groups.rows_of_other_people(group):
+                self._reader.notes[_OTHER_PEOPLE] += left_out
             if not error and (why := self._reader.why_passed(cells)):
-                self._pass_over(number, f"{why}; {_NOT_SAVED}" if self._reader.consent.may_opt_out(cells) else why)
+                self._pass_over(number, f"{why}; {_NOT_SAVED}" if self._may_opt_out(group) else why)
                 continue
             if error:
-                values: import_values.Values = {"do_not_contact": self._reader.consent.may_opt_out(cells)}
+                values: import_values.Values = {"do_not_contact": self._may_opt_out(group)}
                 faults = [RowError(number, "", error, csv_reading.QUOTE_HINT)]
             else:
-                values, faults = self._reader.read(number, cells)
-            if others := values.get("other_phones"):
-                values["other_phones"] = _array(others)
+                values, faults = self._reader.read(number, *self._groups.cells(group))
+            for name in ("other_phones", "aliases"):
+                if values.get(name):
+                    values[name] = _array(values[name])
             self.last_row = number
             yield number, json.dumps([astuple(each) for each in faults]) if faults else None, *map(values.get, names)
+
+    def _may_opt_out(self, group: list[TableRow]) -> bool:
+        return any(self._reader.consent.may_opt_out(row.cells) for row in group)
 
     def _pass_over(self, number: int, why: str) -> None:
         if why.startswith("the record"):
@@ -199,10 +246,23 @@ class ImportPlan:
         for each in await self.run(_DELETE_COMPANIES):
             self._pass_over(each["row"], import_values.COMPANY)
 
+    async def _tell_people_apart(self) -> None:
+        """Create ``sharers``: the rows whose address belongs to several people (shared_addresses.py)."""
+        rows = f"""
+            SELECT *, {as_uuid("id")} IS NOT NULL AS has_id, {HAS_OPT_OUT} AS opts_out FROM staged s
+            WHERE email IS NOT NULL AND full_name IS NOT NULL AND name_is IS DISTINCT FROM 'substitute'
+                AND faults IS NULL AND (SELECT deleted_at IS NULL FROM crm.contacts t
+                    WHERE s.id IS NOT NULL AND t.id = {as_uuid("s.id")}) IS NOT TRUE"""
+        sharers = shared_addresses.sharers(rows=rows, same_word=same_name("word"))
+        no_rows = "WITH NO DATA" if self.reading.options.get(SHARED_ADDRESSES) == "same" else ""
+        await self.run(f"CREATE TEMP TABLE sharers ON COMMIT DROP AS {sharers} {no_rows}")
+        await self.run("CREATE UNIQUE INDEX ON sharers (row); ANALYZE sharers")
+
     async def decide(self) -> None:
         """Create ``planned``: the staged rows with the existing record ``_id``, a ``verdict`` and a ``problem``."""
         if self.kind == "contacts":
             await self._pass_over_companies()
+            await self._tell_people_apart()
         if self.has_accounts:
             await self._name_accounts()
         policy = self.reading.duplicates
@@ -252,6 +312,8 @@ class ImportPlan:
                         (SELECT k.account_id FROM crm.import_account_keys k WHERE k.key = s.account_id))
                     ORDER BY id::text <> s.account_id LIMIT 1
                 ) a ON true"""
+        if self.kind == "contacts":
+            rows = f"SELECT s.*, h._person, h._contacts FROM ({rows}) s LEFT JOIN sharers h USING (row)"
         if self.kind == "deals":
             rows = f"""
                 SELECT s.*, c.id AS _contact,
@@ -263,7 +325,8 @@ class ImportPlan:
                 SELECT id FROM crm.{self.kind}
                 WHERE s.id IS NOT NULL AND id = {as_uuid("s.id")} AND deleted_at IS NULL OFFSET 0) own ON true
             LEFT JOIN LATERAL (
-                SELECT id FROM ({lookup(self.kind)}) t WHERE own.id IS NULL ORDER BY rank, id LIMIT 1) other ON true"""
+                SELECT id FROM ({existing(self.kind)}) t WHERE own.id IS NULL ORDER BY rank, id LIMIT 1
+            ) other ON true"""
 
     def _identity(self) -> str:
         """SQL: a text that is equal for the rows of one record. Different ids of ours mean different records."""
@@ -271,7 +334,7 @@ class ImportPlan:
             "accounts": same_name("name"),
             "products": "sku",
             "deals": "lower(name) || coalesce(_account, _substitute) || coalesce(value_cents, 0) || coalesce(id, '')",
-            "contacts": f"coalesce(email, {same_name('full_name')} || '|' ||"
+            "contacts": f"coalesce(email || ' ' || coalesce(_person, ''), {same_name('full_name')} || '|' ||"
             " coalesce(crm.digits(phone), _account::text, ''))",
         }[self.kind]
         return f"coalesce(_id::text, ({as_uuid('id')})::text, 'key ' || {key}, row::text)"
@@ -329,6 +392,7 @@ class ImportPlan:
             conditions["an opt-out is not saved because the row is bad; correct the row and import it"] = (
                 f"{HAS_OPT_OUT} AND verdict = 'bad'"
             )
+            conditions[_SHARES_ADDRESS] = f"_person IS NOT NULL AND {_WRITTEN}"
         if self.kind == "deals":
             conditions["the contact is not found or not unique, and is left out"] = "contact <> '' AND _contact IS NULL"
             conditions[f"the deal has no company and belongs to the account “{import_values.NO_COMPANY}”"] = (
@@ -347,10 +411,39 @@ class ImportPlan:
         The page asks for the currency of deals. The API keeps its default, and has a note.
         """
         options = self.reading.options
+        if self.kind == "contacts":
+            return [*self._nameless_question(), *await self._address_question()]
         if self.kind != "deals" or options.get("confirm") != "all" or "currency" in options:
             return []
         lacking = await self.run(f"SELECT row FROM planned WHERE {_LACKS_CURRENCY} LIMIT 1")
         return [UNKNOWN_CURRENCY] if lacking or self._reader.has_guessed_currency else []
+
+    def _nameless_question(self) -> list[RowError]:
+        if self._groups.doubtful is None:
+            return []
+        row, above = self._groups.doubtful
+        self.asked_rows += [above, row]
+        return [RowError(0, NAMELESS_ROWS, f"row {row} has no name, and may continue row {above}", _NAMELESS_HINT)]
+
+    async def _address_question(self) -> list[RowError]:
+        """Ask about the rows that are new contacts only if the people with their address are different people."""
+        if SHARED_ADDRESSES in self.reading.options:
+            return []
+        # Rows with different ids are different records. Of created duplicates, only the opt-outs depend on the answer.
+        matters = "opts_out" if self.reading.duplicates == "create" else "true"
+        asked = f"sharers WHERE _contacts = '{{}}' AND (is_known OR NOT has_id AND other_row < row) AND {matters}"
+        found = await self.run(
+            f"SELECT *, (SELECT count(DISTINCT address) FROM {asked}) AS many FROM {asked} ORDER BY row LIMIT {_SHOWN}"
+        )
+        if not found:
+            return []
+        self.asked_rows += [row for each in found for row in (each["row"], each["other_row"]) if row]
+        first = found[0]
+        other = "an existing contact" if first["is_known"] else f"row {first['other_row']}"
+        what = f"row {first['row']} has the same email address as {other}, but another name"
+        if first["many"] > 1:
+            what += f" ({first['many']:,} addresses have several names)"
+        return [RowError(0, SHARED_ADDRESSES, what, _SHARED_HINT)]
 
     @staticmethod
     def column_note(names: list[str], text: str = "These columns have values, but are not imported") -> list[str]:
@@ -379,7 +472,7 @@ class ImportPlan:
             problem, name = row["problem"].split()
             return [RowError(row["row"], self._reader.label(name) or name, *_PROBLEMS[problem])]
         other = f"row {row['_first']}" if row["_first"] < row["row"] else f"an existing {self.reading.kind.one}"
-        same = "ID" if row["_by_id"] else "name and phone number" if row["no_key"] else _KEY_WORDS[self.kind]
+        same = "ID" if row["_by_id"] else "name and phone number or company" if row["no_key"] else _KEY_WORDS[self.kind]
         return [RowError(row["row"], "", f"has the same {same} as {other}")]
 
 
@@ -428,6 +521,8 @@ async def finished_records(plan: ImportPlan, planned_records: str) -> list[Row]:
     if plan.kind == "contacts":  # an opt-out also reaches an existing contact whose row is skipped
         first += f""" UNION ALL (SELECT row, 0 FROM planned WHERE {HAS_OPT_OUT}
             AND ({_WRITTEN} OR verdict = 'skip' AND _id IS NOT NULL) ORDER BY row LIMIT {_SHOWN_WITH_OPT_OUT})"""
+    if plan.asked_rows:
+        first = f"SELECT unnest(ARRAY{plan.asked_rows}) AS row, 0 AS rank"
     await plan.run(
         f"""
         DROP TABLE IF EXISTS pg_temp.shown;

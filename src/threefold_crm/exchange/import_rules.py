@@ -22,13 +22,19 @@ OPTIONS: Final = {  # the first value is the default
     "decimal": ("detect", "point", "comma"),
     "dates": ("detect", "dmy", "mdy"),
 }
+NAMELESS_ROWS: Final = "nameless_rows"  # continued_rows.py
+SHARED_ADDRESSES: Final = "shared_addresses"  # shared_addresses.py
+ASKED_OPTIONS: Final = {NAMELESS_ROWS: ("continue", "separate"), SHARED_ADDRESSES: ("separate", "same")}  # no default
 CONSENT: Final = "consent"  # the user says what each value means (value_questions.py)
 API_ONLY: Final = ("opt_out_note", "subscribed", "may_call")  # the page offers `CONSENT` instead
 OPT_OUTS: Final = (*opt_outs.LABELS, CONSENT, *API_ONLY)  # every such column counts
 PHONES: Final = ("phone", "other_phones")  # the numbers of all such columns are imported
+CALLING_CODE: Final = "calling_code"
+AREA_CODE: Final = "area_code"
+CODES: Final = (CALLING_CODE, AREA_CODE)  # each such column joins its numbers (dialling_codes.py)
 ESTIMATED: Final = ("value", "close_on")  # the estimate counts where the actual figure is missing
 FIRST_FILLED: Final = ("email", "account", "account_id", "contact", "owner", "city", "country", "website", "outcome")
-_SEVERAL: Final = (*OPT_OUTS, *PHONES, *ESTIMATED, *FIRST_FILLED, "deleted")
+_SEVERAL: Final = (*OPT_OUTS, *PHONES, *CODES, *ESTIMATED, *FIRST_FILLED, "deleted")
 
 _ID: Final = Field("id", label="ID of the record")
 _ACCOUNT: Final = (Field("account", label="Company", maximum=200), Field("account_id", label="ID of the company"))
@@ -41,6 +47,8 @@ _EXTRAS: Final[Mapping[str, tuple[Field, ...]]] = {
         Field("first_name"),
         Field("middle_name"),
         Field("last_name"),
+        Field(CALLING_CODE),
+        Field(AREA_CODE),
         *_ACCOUNT,
         Field(CONSENT, label="Consent, by its values"),
         Field("opt_out_note", label="Do not contact, if filled"),

@@ -10,10 +10,18 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
+from itertools import product
 from typing import Any, Final
 from uuid import UUID
 
-from threefold_crm.exchange import column_mapping, foreign_words, import_cells, import_rules, table_layout
+from threefold_crm.exchange import (
+    column_mapping,
+    foreign_words,
+    import_cells,
+    import_rules,
+    shared_addresses,
+    table_layout,
+)
 from threefold_crm.exchange.column_words import folded, terms
 from threefold_crm.exchange.combined_columns import (
     ERROR,
@@ -24,7 +32,7 @@ from threefold_crm.exchange.combined_columns import (
     StageReader,
     has_opt_out,
 )
-from threefold_crm.exchange.import_rules import OPT_OUTS, PHONES, RowError
+from threefold_crm.exchange.import_rules import CODES, OPT_OUTS, PHONES, RowError
 from threefold_crm.model import field_validation, phone_numbers, written_dates, written_numbers, written_values
 from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.record_types import PHONE, Field, FieldType, RecordType
@@ -36,8 +44,10 @@ _LINKED: Final = frozenset({"account", "contact", "owner", "name", "full_name", 
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 _FOREIGN_ID: Final = re.compile(r"[\w.]{9,60}")  # shorter ids are counters, which differ between programs
 _PLAIN_EMAIL: Final = re.compile(r"[a-z0-9_.+-]{1,64}@(?:[a-z0-9-]{1,30}\.){1,3}[a-z]{2,20}")
+_ADDRESS: Final = re.compile(r"(?<![\w.+'-])\w[\w.+'-]*@[\w.-]*\w")
 _FLOAT_NOISE: Final = re.compile(r"\d{1,9}\.\d\d(?:0{7,}|9{7,})\d{1,3}")  # 19.989999999999998
 _LEGAL_FORMS: Final = frozenset({"GmbH", "AG", "KG", "e.V", "Ltd", "LLC", "Inc", "Corp", "SA", "S.A", "SARL", "B.V"})
+_MAX_ALIASES: Final = 20
 COMPANY: Final = "the record is a company, not a person; import it as an account"
 _PERSON: Final = "the record is a person, not a company; import it as a contact"
 _DELETED: Final = "the record is marked as deleted"
@@ -105,7 +115,7 @@ class RowConverter:
         self._read_from: dict[str, int] = {}  # the column of each field's latest value
         self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
         for target in dict.fromkeys(
-            each for each in reading.columns if each not in ("", *OPT_OUTS, *foreign_words.DEAL_TOPICS)
+            each for each in reading.columns if each not in ("", *OPT_OUTS, *CODES, *foreign_words.DEAL_TOPICS)
         ):
             positions = [at for at, each in enumerate(reading.columns) if each == target]
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
@@ -146,7 +156,9 @@ class RowConverter:
         if "phone" not in self._labels:
             return None
         self._steps = [step for step in self._steps if step[0] not in PHONES]
-        return PhoneReader(self._reading.header, positions, self._fields["other_phones"], self.notes)
+        return PhoneReader(
+            self._reading.header, self._reading.columns, positions, self._fields["other_phones"], self.notes
+        )
 
     def why_passed(self, cells: Sequence[str]) -> str:
         """The reason if the row is deleted or is a record of another type; otherwise empty."""
@@ -173,7 +185,14 @@ class RowConverter:
     def _note_losses(self, cells: Sequence[str]) -> None:
         if any(map(cells.__getitem__, self._empty_so_far)):
             self._empty_so_far = [at for at in self._empty_so_far if not cells[at]]
-        if len(self._emails) > 1 and len({cells[at].strip().lower() for at in self._emails if "@" in cells[at]}) > 1:
+
+    def _read_aliases(self, table: Sequence[Sequence[str]], values: Values) -> None:
+        """Set ``aliases``: the addresses of a record that are not saved, but that an existing contact may have."""
+        texts = (cells[at][:300] for cells in table for at in self._emails if "@" in cells[at])
+        aliases = dict.fromkeys(each for text in texts for each in _ADDRESS.findall(import_cells.clean(text).lower()))
+        aliases.pop(values.get("email", ""), None)
+        values["aliases"] = list(aliases)[:_MAX_ALIASES] or None
+        if not all(map(shared_addresses.is_placeholder, aliases)):
             self.notes["only one email address is kept; a further one is left out"] += 1
 
     def _exchange_address(self, at: int, cells: Sequence[str]) -> str:
@@ -184,10 +203,29 @@ class RowConverter:
         self.notes["the email address is internal to Exchange and is left out"] += 1
         return ""
 
-    def read(self, number: int, cells: Sequence[str]) -> tuple[Values, list[RowError]]:
+    def read(self, number: int, *table: Sequence[str]) -> tuple[Values, list[RowError]]:
+        """Convert a record. ``table``: the cells of its row, and of the rows that continue it (continued_rows.py)."""
         values: Values = {}
-        faults = self._phones.read(number, cells, values) if self._phones else []
-        for target, at, parse in self._steps:
+        faults = self._phones.read(number, table, values) if self._phones else []
+        faults += self._read_fields(number, table, values)
+        for cells in table:
+            faults += self.consent.read(number, cells, values)
+            self._note_losses(cells)
+        if self._emails and (len(self._emails) > 1 or len(table) > 1 or "email" not in values) and not faults:
+            self._read_aliases(table, values)
+        if self._reading.kind.name == "deals":
+            faults += self._stages.read(number, table[0], values)
+        if self._owners:
+            values["no_owner"] = not any(table[0][at].strip() for at in self._owners)
+        if self._finish and (problem := self._finish(values)):
+            faults.append(RowError(number, self.label(problem[0]), problem[1]))
+        faults += [RowError(number, self.label(name), "is required") for name in self._required if name not in values]
+        return values, faults
+
+    def _read_fields(self, number: int, table: Sequence[Sequence[str]], values: Values) -> list[RowError]:
+        """Add the first value of each field to ``values``."""
+        faults = []
+        for cells, (target, at, parse) in product(table, self._steps):
             cell = cells[at]
             is_read = target in values and not _is_zero(values[target])
             if not cell or is_read or not (text := import_cells.clean(cell)):
@@ -207,16 +245,7 @@ class RowConverter:
             if value is not None and value != "":
                 values[target] = value
                 self._read_from[target] = at
-        faults += self.consent.read(number, cells, values)
-        if self._reading.kind.name == "deals":
-            faults += self._stages.read(number, cells, values)
-        self._note_losses(cells)
-        if self._owners:
-            values["no_owner"] = not any(cells[at].strip() for at in self._owners)
-        if self._finish and (problem := self._finish(values)):
-            faults.append(RowError(number, self.label(problem[0]), problem[1]))
-        faults += [RowError(number, self.label(name), "is required") for name in self._required if name not in values]
-        return values, faults
+        return faults
 
     def _parser(self, target: str, name: str) -> Callable[[str], Any]:
         if read := foreign_words.mark_reader(target, name):
@@ -264,6 +293,11 @@ class RowConverter:
         return first.strip()
 
     def _email(self, text: str) -> Any:
+        if not self._is_own_export and shared_addresses.is_placeholder(text):
+            self.notes["the email address is a placeholder and is left out"] += 1
+            return None
+        if text.startswith('["'):  # Twenty's list of further addresses
+            text = text.split('"')[1]
         if _PLAIN_EMAIL.fullmatch(text):
             return text
         return field_validation.parse_text(self._fields["email"], text if "<" in text else self._first_of(text, ",;"))

@@ -207,7 +207,9 @@ async def _process(tx: Tx, row: Row, progress: Progress, *, write: bool) -> dict
         for verdict, many in (("bad", counts["faulty"]), ("skip", counts["skipped"])):
             if many:
                 name = import_files.ROW_FILES[verdict]
-                await import_files.store_rows(tx, row["id"], name, (file, sheet), plan.reasons(verdict))
+                await import_files.store_rows(
+                    tx, row["id"], name, (plan.records(file, sheet), sheet), plan.reasons(verdict)
+                )
     skipped = [(each.row, each.what) for each in await _first(plan, "skip")] if counts["skipped"] else []
     return {
         **counts,

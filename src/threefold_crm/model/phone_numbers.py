@@ -42,6 +42,12 @@ def national(phone: str) -> str:
     return digits[code.end() if code else 0 :].replace("+", "").lstrip("0")
 
 
+def calling_code(phone: str) -> str:
+    """The digits of a number's country code; empty if it has none."""
+    code = _COUNTRY_CODE.match(_digits(phone))
+    return code[1] if code else ""
+
+
 def dialled(phone: str) -> str:
     """The first number of a text as a telephone dials it: without ``(0)`` after a country code, and an extension."""
     found = _DIALLED.search(clean(phone))

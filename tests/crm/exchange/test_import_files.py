@@ -265,7 +265,7 @@ async def test_columns_are_mapped_by_name_and_values(env: Api, kind: str, file: 
     [
         ("contacts", "Name,Phone\nA,4.93012E+11", "shortened by a spreadsheet"),
         ("contacts", "Name,Phone\nA,#ERROR!", "error of the spreadsheet"),
-        ("contacts", "Name,Email\nA,no address", "must be an email address"),
+        ("contacts", "Name,Email\nA,anna.x.example", "must be an email address"),
         ("contacts", "Name,Email,E-mail\nA,a@x.example,b@x.example", "Email and E-mail fit equally well"),
         ("products", 'SKU,Name,Price\nA,A,"1,234"', "thousands or decimals"),
         ("products", "SKU,Name,Price,Currency\nA,A,$5,EUR", "another currency"),
@@ -377,6 +377,22 @@ async def test_a_doubtful_column_is_refused_until_the_parameter_answers_it(env: 
     assert checked.json()["status"] == "checked"
     assert (await send(env, "contacts", file, meanings='{"Ring inte": {"*": "no_calls"}}')).status == 201
     assert await stored(env, "contacts", "full_name, no_calls") == [("Anna", False), ("Bo", True)]
+
+
+async def test_parameters_say_which_rows_are_one_contact(env: Api) -> None:
+    file = "Name,Email,Opt out\nAnn Berg,info@x.example,yes\n,b@x.example,\nBo Lind,info@x.example,"
+    refused = await send(env, "contacts", file, bad_rows="skip")
+    assert (refused.status, await stored(env, "contacts")) == (422, [])
+    assert refused.json()["fields"] == {
+        "nameless_rows": "row 3 has no name, and may continue row 2",
+        "shared_addresses": "row 4 has the same email address as row 2, but another name",
+    }
+    asked = (await send(env, "contacts", file, dry_run="true")).json()
+    answers = {"nameless_rows": "continue", "shared_addresses": "separate"}
+    checked = (await env.ask("POST", f"/imports/{asked['id']}/check", answers)).json()
+    assert (asked["status"], checked["status"]) == ("refused", "checked")
+    assert (await send(env, "contacts", file, **answers)).status == 201
+    assert await stored(env, "contacts", "full_name, do_not_contact") == [("Ann Berg", True), ("Bo Lind", False)]
 
 
 async def test_uuids_of_another_program_link_its_files(env: Api) -> None:

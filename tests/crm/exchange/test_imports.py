@@ -142,7 +142,7 @@ async def test_existing_contacts_are_skipped_updated_refused_or_duplicated(
     deleted_contact = await env.create("contacts", full_name="Gone", email=f"n{mail}@x.example")
     await env.delete("contacts", deleted_contact["id"])
     text = f"name,email,role\nOld,{mail.upper()}@x.example,changed\n"
-    text += f"New,n{mail}@x.example,new\nTwice,N{mail}@x.example,again\n"
+    text += f"New,n{mail}@x.example,new\nNEW,N{mail}@x.example,again\n"
     row = await _upload(env, text)
     done = await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(duplicates=policy))
     assert (done["status"], *expected[1:4]) == (expected[0], *_counts(done))
@@ -163,12 +163,12 @@ def _counts(row: Any) -> tuple[int, int, int]:
 async def test_update_keeps_values_that_the_file_lacks(env: Crm) -> None:
     mail = f"{uuid4().hex}@x.example"
     old = await env.create("contacts", full_name="Old", email=mail, role="Buyer", consent_mail=True)
-    row = await _upload(env, f"name,email,role,phone,consent_mail\nNewer,{mail},,123,\n")
+    row = await _upload(env, f"name,email,role,phone,consent_mail\nOld Timer,{mail},,123,\n")
     done = await _write_as(env, EMPLOYEE, imports.run, row["id"], ImportChoices(duplicates="update"))
     assert (done["updated"], done["created"]) == (1, 0)
     new = await env.get("contacts", old["id"])
     assert (new["full_name"], new["role"], new["phone"], new["consent_mail"], new["version"]) == (
-        "Newer",
+        "Old Timer",
         "Buyer",
         "123",
         True,

@@ -36,7 +36,7 @@ def large_export(rows: int) -> bytes:
     """Contacts as HubSpot exports them, about 200 bytes each: 20 for each company, and one bad row in 1,000."""
     lines = (
         f'"{10**10 + at}","Jörg {at % 997}","Müller-{at}",'
-        f'"{"no address" if at % 1000 == 999 else f"p{at}@firm.example"}",'
+        f'"{"wrong.mail" if at % 1000 == 999 else f"p{at}@firm.example"}",'
         f'"+49 30 {at:07}","","Head of purchasing","Nordwind {at // 20} GmbH","Ada Admin","Sales qualified lead",'
         f'"{"true" if at % 50 == 0 else ""}","Marketing contact","2026-03-04 10:15"\n'
         for at in range(rows)

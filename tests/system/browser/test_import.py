@@ -137,6 +137,27 @@ async def test_the_page_asks_about_consent_once(crm: CrmServer, emil: Person, tm
     await emil.check_layout("employee-import-undone")
 
 
+async def test_the_page_asks_which_rows_are_one_contact(crm: CrmServer, emil: Person, tmp_path: Path) -> None:
+    page, file = emil.page, tmp_path / "people.csv"
+    file.write_text(
+        "ID,Name,Email\n1,Gerd Moll,info@moll.example\n,,gerd@moll.example\n2,Hedi Moll,info@moll.example\n"
+    )
+    await choose(emil, file)
+    await emil.sees_heading("Please say which rows are one contact")
+    await expect(page.get_by_role("region", name="The rows in question")).to_contain_text("Hedi Moll")
+    await emil.check_accessibility()
+    await emil.check_layout("employee-import-people")
+    await page.get_by_role("radio", name="They continue the contact above").check()
+    await page.get_by_role("radio", name="They are different people").check()
+    await emil.press("Confirm and check")
+    await emil.sees_heading("Ready to import")
+    await expect(page.get_by_role("radio", name="They are different people")).to_be_checked()
+    await emil.press("Import 2 rows")
+    await emil.sees_heading("Import complete")
+    found = await crm.cluster.sql("SELECT full_name FROM crm.contacts WHERE email ~ 'moll.example' ORDER BY 1")
+    assert found == [("Gerd Moll",), ("Hedi Moll",)]
+
+
 async def test_another_kind_of_file_is_named(emil: Person, tmp_path: Path) -> None:
     file = tmp_path / "people.pdf"
     file.write_bytes(b"%PDF-1.7\n")

@@ -55,6 +55,29 @@ _DUPLICATE_OPTIONS: Final = {
     "refuse": ("Report an error", "The row comes back in the file of bad rows."),
     "create": ("Create a duplicate", "Duplicates can be found and merged later."),
 }
+# For each option that the import may ask about: the question, and the label and the effect of each answer.
+_QUESTIONS: Final = {
+    import_rules.NAMELESS_ROWS: (
+        "Rows with only an address or a number",
+        {
+            "continue": ("They continue the contact above", "That contact gets their numbers and opt-outs."),
+            "separate": ("They are contacts of their own", "The opt-out of the contact above does not apply to them."),
+        },
+    ),
+    import_rules.SHARED_ADDRESSES: (
+        "Different names with one e-mail address",
+        {
+            "separate": (
+                "They are different people",
+                "Each is a contact. Choose this if in doubt: you can merge later.",
+            ),
+            "same": (
+                "They are the same person",
+                "The rows count as duplicates, and an opt-out applies to all of them.",
+            ),
+        },
+    ),
+}
 
 _NAMED_VALUES: Final = {
     value_counts.EMPTY: "An empty cell",
@@ -177,6 +200,10 @@ async def _import_page(
         "targets": targets,
         "api_only": import_rules.API_ONLY,
         "losses": [fault["what"] for fault in row["faults"] if (fault["row"], fault["column"]) == (0, INCOMPLETE)],
+        "questions": _QUESTIONS,
+        "asked": {
+            each["column"]: each["what"] for each in row["faults"] if not each["row"] and each["column"] in _QUESTIONS
+        },
         "asks_currency": asdict(UNKNOWN_CURRENCY) in row["faults"],
         "points": [
             f"{what.capitalize()}." if name == "kind" else f"{targets[name].removesuffix(' in cents')}: {what}."
