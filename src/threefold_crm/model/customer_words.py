@@ -75,8 +75,14 @@ GROUPS: Final = {
 DEFAULTS: Final = {name: text for group in GROUPS.values() for name, text in group.items()}
 _PLACEHOLDER: Final = re.compile(r"\{(\w+)\}")
 _TIME_PARTS: Final = {
-    "year": "%Y", "month": "%m", "day": "%d",
-    "hour": "%H", "hour12": "%I", "minute": "%M", "am_pm": "%p", "zone": "%Z",
+    "year": "%Y",
+    "month": "%m",
+    "day": "%d",
+    "hour": "%H",
+    "hour12": "%I",
+    "minute": "%M",
+    "am_pm": "%p",
+    "zone": "%Z",
 }
 
 

@@ -179,7 +179,8 @@ def application(
         partial(ledger_wiring.keep_in_agreement, database, ledger, clock),
         partial(import_files.expire_regularly, database, clock),
         *mail_tasks(settings, database, clock, ledger),
-        *([desk.watch, partial(waiting_reports.announce_regularly, database, clock)] if desk else []),
+        *([desk.watch] if desk else []),
+        *([partial(waiting_reports.announce_regularly, database, clock)] if desk else []),
     )
     services = Services(
         live=live,

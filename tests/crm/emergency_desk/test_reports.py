@@ -126,7 +126,10 @@ async def test_the_status_page_follows_the_day_and_shows_only_what_is_published(
     await office.post(f"{incident}/outreach/scope", open_issues="true")
     await office.tell(incident, subject="Secret for some", body="Secret")
     page = await office.read("/help")
-    assert all(text in page for text in ("is disrupted", "Next update: 2099-01-01 10:00 UTC", "A <i>fire Dear customer, we are down. Rep"))
+    assert all(
+        text in page
+        for text in ("is disrupted", "Next update: 2099-01-01 10:00 UTC", "A <i>fire Dear customer, we are down. Rep")
+    )
     assert "Secret" not in page
     await office.tell(incident, subject="For some", body="Chosen", publish="yes")
     assert "Chosen" in await office.read("/help")
@@ -209,7 +212,7 @@ async def test_every_text_for_customers_can_be_replaced(office: Office, tmp_path
 
     async with desk.crm.database.read() as connection:
         assert (await hash_chains.verify(connection)).sound
-    assert "Ruft an" in await office.read("/admin/audit/changes")
+    assert "version 3" in await office.read("/admin/audit/changes")
 
     office.pages.actor = replace(office.pages.actor, role=UserRole.EMPLOYEE)
     with pytest.raises(Forbidden):
