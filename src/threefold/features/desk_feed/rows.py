@@ -68,7 +68,7 @@ def customer_of(row: Mapping[str, Any]) -> Record:
     if "erased" in record:
         return {"id": row["id"], "erased": True}
     for name in ("blocked", "erased"):
-        if _line(row.get(name)).lower() not in _TRUE | _FALSE:
+        if _flag(row.get(name)) not in _TRUE | _FALSE:
             raise InvalidRowError(f"{name} is {row[name][:40]!r}, not true or false")
     return record
 
@@ -110,8 +110,8 @@ def _readable_fields(row: Mapping[str, Any]) -> Record:
         "language": language if re.fullmatch("[a-z]{2,3}", language) else "",
         "city": _line(row.get("city")),
         "country": country if re.fullmatch("[A-Z]{2}", country) else "",
-        "blocked": _line(row.get("blocked")).lower() in _TRUE,
-        "erased": _line(row.get("erased")).lower() in _TRUE,
+        "blocked": _flag(row.get("blocked")) in _TRUE,
+        "erased": _flag(row.get("erased")) in _TRUE,
     }
     return {name: value for name, value in record.items() if value}
 
@@ -135,6 +135,10 @@ def order_of(row: Mapping[str, Any], today: date) -> Record | None:
         "currency": currency,
         "date": day.isoformat() if day else None,
     }
+
+
+def _flag(text: str | None) -> str:
+    return (text or "").strip().lower()
 
 
 def _line(text: str | None, limit: int = _MAX_TEXT) -> str:
