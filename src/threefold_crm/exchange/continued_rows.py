@@ -171,7 +171,7 @@ def _list_of(column: str, field: str, *, is_frappe: bool) -> str:
     if found := _TECHNICAL_COLUMN.fullmatch(column):
         return found["list"]
     if found := _ODOO_COLUMN.fullmatch(column):  # people also write "Phone/Mobile"
-        is_list = field in ("", *OPT_OUTS) or found["list"].endswith("s") or _is_named_for_people(found["list"])
+        is_list = field in ("", *OPT_OUTS) or re.search("[^s]s$", found["list"]) or _is_named_for_people(found["list"])
         return found["list"] if is_list else ""
     return column if _TAGS.fullmatch(column) else ""
 

@@ -71,7 +71,7 @@ def columns_for(header: Sequence[str], number_at: int, numbers: Sequence[int], c
     named = {at: terms(header[at]) & _LINES for at in codes}
     found = [at for at in codes if named[at] == own] or [at for at in codes if named[at] not in lines or not named[at]]
 
-    # Of columns with one name, each stands beside its number: all of them before it, or all after it.
+    # Of columns with one name, each is next to its number: all of them before it, or all after it.
     code_comes_first = min(codes, default=0) < min(numbers)
     return sorted(found, key=lambda at: ((at < number_at) != code_comes_first, abs(at - number_at)))
 

@@ -1,8 +1,8 @@
 """Keeps different people apart who have the same e-mail address in an import.
 
-A placeholder such as noemail@example.com or "keine" is read as no address. Any other address that stands beside
-different names, in the file or in the CRM, can be a shared mailbox or one person with two names. The user decides that
-with the option `SHARED_ADDRESSES`.
+A placeholder such as noemail@example.com or "keine" is read as no address. Any other address with different names,
+in the file or in the CRM, can be a shared mailbox or one person with two names. The user decides that with the option
+`SHARED_ADDRESSES`.
 """
 # ruff: noqa: S608 - the statement contains no data of the file
 

@@ -212,9 +212,10 @@ TWENTY = (
         ("Phone,Mobile country code,Mobile", "030 5550101,+47,40612345", "030 5550101; +47 40612345"),
         ("Phone code,Mobile code,Phone,Mobile", "+46,+47,08 5550101,40612345", "+46 8 5550101; +47 40612345"),
         ("Phone Country Code,Phone Area Code,Phone Number", "64,09,5550101", "+64 9 5550101"),
+        (TWENTY, "40612345,NO,+47,[]", "+47 40612345"),
         (
             TWENTY,
-            '40612345,NO,+47,"[{""number"":""612345678"",""callingCode"":""+33"",""countryCode"":""FR""}]"',
+            '40612345,NO,+47,"[{""number"":""612345678"",""callingCode"":""+33""}]"',
             "+47 40612345; +33 612345678",
         ),
     ],

@@ -201,7 +201,7 @@ async def _import_page(
         "api_only": import_rules.API_ONLY,
         "losses": [fault["what"] for fault in row["faults"] if (fault["row"], fault["column"]) == (0, INCOMPLETE)],
         "questions": _QUESTIONS,
-        "asked": {
+        "doubts": {
             each["column"]: each["what"] for each in row["faults"] if not each["row"] and each["column"] in _QUESTIONS
         },
         "asks_currency": asdict(UNKNOWN_CURRENCY) in row["faults"],
