@@ -29,7 +29,7 @@ from threefold_crm.exchange import (
 )
 from threefold_crm.exchange.column_words import terms
 from threefold_crm.exchange.foreign_words import CLOSED
-from threefold_crm.exchange.import_rules import CALLING_CODE, CODES, OPT_OUTS, RowError
+from threefold_crm.exchange.import_rules import AREA_CODE, CALLING_CODE, CODES, OPT_OUTS, RowError
 from threefold_crm.model import field_validation, opt_outs, phone_numbers, written_numbers, written_values
 from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.opt_outs import NO_CALLS
@@ -145,7 +145,9 @@ class PhoneReader:
         for field in CODES:
             codes = [at for at, each in enumerate(fields) if each == field]
             for at in positions:
-                self._codes[at] += [(field, each) for each in dialling_codes.columns_for(header, at, positions, codes)]
+                for each in dialling_codes.columns_for(header, at, positions, codes):
+                    if field != AREA_CODE or not dialling_codes.is_only_for_landlines(header, at, positions, each):
+                        self._codes[at].append((field, each))
         # "Phone 1 - Label" says what kind of number "Phone 1 - Value" is.
         labels = {terms(name) - {"type"}: at for at, name in enumerate(header) if "type" in terms(name)}
         self._columns = [(at, labels.get(terms(header[at]) - {"value", "number"})) for at in positions]

@@ -99,12 +99,12 @@ class RowGroups:
         return self._answer == "continue"
 
     def _matters(self, row: TableRow, first: TableRow) -> bool:
-        """Whether a row with only an address or a number lacks the ID of the row above, or differs in an opt-out."""
+        """Whether a row with only an address or a number lacks the ID of the row above, or may share an opt-out."""
         if _any_filled(first, self._ids):
             return True
         if self._has_opt_out(first.cells):
             return not _any_filled(row, self._consents)
-        return self._has_opt_out(row.cells)
+        return self._has_opt_out(row.cells) and not _any_filled(first, self._consents)
 
     def _records(self, group: list[TableRow]) -> Iterator[list[TableRow]]:
         if not group:

@@ -76,6 +76,12 @@ def columns_for(header: Sequence[str], number_at: int, numbers: Sequence[int], c
     return sorted(found, key=lambda at: ((at < number_at) != code_comes_first, abs(at - number_at)))
 
 
+def is_only_for_landlines(header: Sequence[str], number_at: int, numbers: Sequence[int], area_at: int) -> bool:
+    """Whether a column of area codes does not apply to a column of mobile numbers, because it belongs to another."""
+    is_mobile = "mobile" in terms(header[number_at]) and "mobile" not in terms(header[area_at])
+    return is_mobile and len(numbers) > 1 and list(header).count(header[area_at]) == 1
+
+
 def lacks_code(number: str) -> bool:
     """Whether a text is a telephone number without a calling code."""
     return not _INTERNATIONAL.match(number) and _NATIONAL.match(number) is not None
@@ -88,11 +94,18 @@ def joined(number: str, cells: Iterable[tuple[str, str]]) -> str:
     country, area = _codes(cells)
 
     whole = number
-    if area and not whole.lstrip("(").startswith("0") and len(_digits(whole)) <= _MAX_LOCAL_DIGITS:
+    if area and _is_local(number, area):
         whole = f"{area} {whole}"
     if country:
         whole = _international(country, whole)
     return whole if len(whole) <= PHONE.maximum else number
+
+
+def _is_local(number: str, area: str) -> bool:
+    """Whether a number lacks its area code. "22 555 0101" has the area code 22 already, and "225 501" does not."""
+    first_group = re.split(r"\D", number.lstrip("("))[0]
+    has_area = first_group.startswith("0") or first_group == area.lstrip("0")
+    return not has_area and len(_digits(number)) <= _MAX_LOCAL_DIGITS
 
 
 def _codes(cells: Iterable[tuple[str, str]]) -> tuple[str, str]:
@@ -111,6 +124,8 @@ def _codes(cells: Iterable[tuple[str, str]]) -> tuple[str, str]:
 
 def _international(country: str, national: str) -> str:
     digits = _digits(national)
+    if country == "1" and digits.startswith("0"):  # no number of North America, such as one dialled with 011
+        return national
     is_long = len(digits) > _NATIONAL_DIGITS.get(country, _USUAL_NATIONAL_DIGITS)
     if is_long and national.startswith(country):
         return f"+{national}"

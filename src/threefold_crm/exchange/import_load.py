@@ -30,22 +30,28 @@ _ADDED_PHONES: Final = f"""CASE WHEN t.other_phones = '{{}}' OR s.phone IS NULL 
     WHERE number <> '' AND crm.national_number(number) <> crm.national_number(s.phone)
     GROUP BY crm.national_number(number) ORDER BY min(place) LIMIT {OTHER_PHONES.maximum}) END"""
 _OPT_OUT_FIELDS: Final = (*opt_outs.LABELS, *opt_outs.SOURCE_FIELDS.values(), *opt_outs.WITHDRAWN_CONSENTS.values())
-# What the file refuses for each existing contact: also in skipped rows, and for each duplicate of that contact.
-# That includes a contact that is only a further address of the row.
-_REFUSALS: Final = f"""
+
+
+def _refusals(new_id: str) -> str:
+    """SQL: what the file refuses for each existing contact, also in skipped rows, and for each of its duplicates.
+
+    That includes a contact that is only a further address of the row, and one that an earlier row has just created.
+    ``new_id`` is the id of the contact that the row ``s`` creates.
+    """
+    return f"""
     SELECT found.id, bool_or(s.do_not_contact) AS do_not_contact, bool_or(s.no_advertising) AS no_advertising,
            bool_or(s.no_calls) AS no_calls, nullif(bool_and(s.consent_mail), true) AS consent_mail,
            nullif(bool_and(s.consent_phone), true) AS consent_phone
     FROM planned s, LATERAL (
         SELECT s._id AS id UNION SELECT id FROM ({import_plan.existing("contacts")}) t WHERE NOT s._by_id
+        UNION SELECT {new_id} FROM (SELECT s._first AS row WHERE s.verdict = 'skip' AND s._id IS NULL) s
         UNION SELECT t.id FROM unnest(s.aliases) alias, LATERAL (
             SELECT id FROM crm.contacts WHERE full_name = alias AND email || '' = alias AND deleted_at IS NULL OFFSET 0
         ) t
     ) found
     WHERE ({import_plan.HAS_OPT_OUT} OR NOT s.consent_mail OR NOT s.consent_phone)
       AND s.verdict <> 'bad' AND (s.verdict <> 'create' OR s._id IS NOT NULL OR s.aliases IS NOT NULL)
-    GROUP BY found.id
-"""
+    GROUP BY found.id"""
 
 
 class ImportLoader:
@@ -129,7 +135,7 @@ class ImportLoader:
         new = ", ".join(map(self._refused, _OPT_OUT_FIELDS))
         await self._noted(
             "contacts",
-            f"UPDATE crm.contacts t SET ({', '.join(_OPT_OUT_FIELDS)}) = ({new}) FROM ({_REFUSALS}) s"
+            f"UPDATE crm.contacts t SET ({', '.join(_OPT_OUT_FIELDS)}) = ({new}) FROM ({_refusals(self._new_id)}) s"
             f" WHERE t.id = s.id AND ({old}) IS DISTINCT FROM ({new})",
             created=False,
         )

@@ -58,6 +58,7 @@ _OTHER_PEOPLE: Final = (
     "a person in the record's list of contacts is left out; choose the columns of that list to import it"
 )
 _SHARES_ADDRESS: Final = "other people have the same address; “Do not contact” of one of them stops all notices to it"
+_RENAMES: Final = f"the contact with this address gets another name; {SHARED_ADDRESSES}=separate keeps both people"
 HAS_OPT_OUT: Final = "(do_not_contact OR no_advertising OR no_calls)"  # SQL, for a staged contact
 _OPT_OUT_NOTES: Final = {
     "do_not_contact": "“Do not contact” (which stops notices of incidents)",
@@ -256,6 +257,12 @@ class ImportPlan:
         sharers = shared_addresses.sharers(rows=rows, same_word=same_name("word"))
         no_rows = "WITH NO DATA" if self.reading.options.get(SHARED_ADDRESSES) == "same" else ""
         await self.run(f"CREATE TEMP TABLE sharers ON COMMIT DROP AS {sharers} {no_rows}")
+
+        # Programs update contacts by their address, also after a marriage. Only the page asks about that.
+        is_asked = bool({SHARED_ADDRESSES, "confirm"} & self.reading.options.keys())
+        if self.reading.duplicates == "update" and not is_asked:
+            renamed = await self.run("DELETE FROM sharers WHERE may_rename RETURNING row")
+            self._reader.notes[_RENAMES] += len(renamed)
         await self.run("CREATE UNIQUE INDEX ON sharers (row); ANALYZE sharers")
 
     async def decide(self) -> None:

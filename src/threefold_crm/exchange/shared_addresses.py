@@ -43,6 +43,7 @@ def sharers(*, rows: str, same_word: str) -> str:
 
     ``rows`` selects the rows, with ``has_id`` and ``opts_out``. ``same_word`` is equal for spellings of ``word``.
     In the result, ``_contacts`` are the person's existing contacts, and ``other_row`` is a row of another person.
+    ``may_rename`` says that the address has one row and one contact, so the row may be that contact's new name.
     """
     words = rf"""ARRAY(SELECT DISTINCT {same_word} COLLATE "C" FROM regexp_split_to_table({{}}, '[\s,.()-]+') word
         WHERE word <> '' ORDER BY 1)"""
@@ -70,6 +71,7 @@ def sharers(*, rows: str, same_word: str) -> str:
         ), judged AS (
             SELECT row, email AS address, _person, has_id, bool_or(_person <> '') OVER address AS is_shared,
                    bool_or(contact IS NOT NULL) OVER address AS is_known, bool_or(opts_out) OVER address AS opts_out,
+                   count(row) OVER address = 1 AND count(contact) OVER address = 1 AS may_rename,
                    CASE _person WHEN '' THEN min(row) FILTER (WHERE _person <> '') OVER address
                                 ELSE min(row) FILTER (WHERE _person = '') OVER address END AS other_row,
                    (coalesce(array_agg(contact) FILTER (WHERE contact IS NOT NULL) OVER person, '{{}}'))

@@ -96,6 +96,7 @@ async def test_the_rows_of_frappe_make_one_contact(env: Crm, header: str) -> Non
     "file",
     [
         "Name,Unsubscribed,Email ID (Email IDs)\nOm Das,,om@x.example\n\n,1,b@x.example\nUma Roy,,uma@x.example",
+        "Name,Email,Opt out\nAnn Berg,a@x.example,no\n,b@x.example,yes",
         "Name,Email,Tags\nOm Das,om@x.example,VIP\n,,Do not contact\nUma Roy,uma@x.example,VIP\n,,Fair",
         "name,email,category_id/name\nOm Das,om@x.example,VIP\n,,Do not contact\nUma Roy,uma@x.example,",
         "Name,Emails/Email,Emails/Opt Out\nOm Das,om@x.example,False\n,b@x.example,True\nUma Roy,uma@x.example,False",
@@ -165,6 +166,7 @@ async def test_the_people_of_a_record_of_odoo_get_its_company_and_opt_out(env: C
         "Name,Email,Opt out\n,a@x.example,yes\n,b@x.example,",
         "Name,Email (work),Phone/Mobile\nAnn Berg,a@x.example,\n,b@x.example,030 5550101",
         "Name,Email,Opt out\nAnn Berg,a@x.example,yes\n,b@x.example,no",
+        "Name,Email,Opt out\nAnn Berg,a@x.example,no\n,b@x.example,yes",
         "Name,Email,Tags\nAnn Berg,a@x.example,VIP\n,b@x.example,VIP",
     ],
 )
@@ -196,6 +198,10 @@ TWENTY = (
         ("Vorwahl,Telefon", "0049,030 5550101", "+49 30 5550101"),
         ("Vorwahl,Telefon", "030,5550101", "030 5550101"),
         ("Vorwahl,Telefon,Vorwahl,Mobil", "+49,030 5550101,+43,0664 555010", "+49 30 5550101; +43 664 555010"),
+        ("Area code,Phone,Mobile", "22,555 0101,601 234 567", "22 555 0101; 601 234 567"),
+        ("Area code,Phone", "22,22 555 0101", "22 555 0101"),
+        ("Area code,Phone", "030,30 5550101", "30 5550101"),
+        ("Country code,Phone", "+1,011 44 20 7946 0000", "011 44 20 7946 0000"),
         ("Country code,Phone", "+39,06 5550101", "+39 06 5550101"),
         ("Country code,Phone", "+39,3935550101", "+39 3935550101"),
         ("Country code,Phone", "+36,06 1 555 0101", "+36 1 555 0101"),
@@ -269,6 +275,23 @@ async def test_different_names_with_one_address_are_a_question(env: Crm, existin
 
     await undo(env, again, done)
     assert await stored(env, "role, no_calls") == before
+
+
+@in_database
+async def test_a_new_persons_later_row_keeps_its_opt_out_on_a_shared_address(env: Crm) -> None:
+    file = "Name,Email,Opt out\nAnn Berg,info@x.example,\nBo Lind,info@x.example,\nAnn Berg,info@x.example,yes"
+    await send(env, file, shared_addresses="separate")
+    assert await stored(env, "do_not_contact") == [("Ann Berg", True), ("Bo Lind", False)]
+
+
+@in_database
+async def test_a_program_still_renames_a_contact_by_its_address_and_the_page_asks(env: Crm) -> None:
+    await env.create("contacts", full_name="Ann Berg", email="ann@x.example")
+    file = "Name,Email\nAnn Falk,ann@x.example"
+    assert questions(await send(env, file, "update", confirm="all")) == ["shared_addresses"]
+    done = await send(env, file, "update")
+    assert await stored(env, "email") == [("Ann Falk", "ann@x.example")]
+    assert "gets another name" in str(done["notes"])
 
 
 @in_database
