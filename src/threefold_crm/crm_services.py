@@ -51,7 +51,7 @@ class EdgeServices:
 
 
 @dataclass(frozen=True, slots=True)
-class Offers:
+class DeskOffers:
     """Which optional parts the pages offer.
 
     Only an emergency desk knows that one is missing. Any other CRM may leave its calls and its mail to another machine.
@@ -72,7 +72,7 @@ class Services:
     records: RecordsBackend | None = None  # None: no records service is configured
     console_url: str = ""  # without a secret, so it gives no access
     desk: SiteLink | None = None  # None: this CRM is no emergency desk
-    offers: Offers = Offers()
+    offers: DeskOffers = DeskOffers()
 
 
 def provide(app: FastAPI, services: Services | None, edge: EdgeServices) -> None:
@@ -93,9 +93,9 @@ def is_desk(request: Request) -> bool:
     return services is not None and services.desk is not None
 
 
-def offers_of(request: Request) -> Offers:
+def offers_of(request: Request) -> DeskOffers:
     services: Services | None = request.app.state.services
-    return Offers() if services is None else services.offers
+    return DeskOffers() if services is None else services.offers
 
 
 def desk_of(request: Request) -> SiteLink:

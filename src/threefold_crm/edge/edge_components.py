@@ -139,7 +139,7 @@ class Edge:
 
     def page_of(self, request: Request, problem: ProblemDetails) -> Response | None:
         """The error as an HTML page if a browser navigated here; None: answer with problem+json."""
-        is_form = request.url.path == REPORT_PATH  # the only form that a browser sends without a script
+        is_form = request.url.path.startswith((REPORT_PATH, "/unsubscribe/"))  # a browser sends these without a script
         if is_form or headers.RequestHeaders(request.scope["headers"]).navigates(request.method):
             return self.problem_page(request, problem.content())
         return None

@@ -12,26 +12,24 @@ ids to new customers. So a row continues a contact only if it also has its name,
 
 from __future__ import annotations
 
-import asyncio
+import hashlib
+import zlib
+from collections.abc import Iterator
 from typing import Final
 from uuid import UUID
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.protocols.desk_protocol import LEFT_OUT, ORDERS_INCOMPLETE, FeedResult
-from threefold_crm.emergency_desk import feed_lines
 from threefold_crm.emergency_desk.corrections import SENT_HASHES, is_changed, value_after_feed
 from threefold_crm.model import opt_outs
 from threefold_crm.model.phone_numbers import SEPARATOR
 from threefold_crm.model.record_types import NO_COMPANY
 from threefold_crm.request_context import Connection, Tx
 
+_PIECE_BYTES: Final = 2**20
+_MAX_UNPACKED_BYTES: Final = 2**30
 # JSON escapes these two characters, so each line is one value.
 _COPY: Final = r"COPY fed_lines FROM STDIN (FORMAT csv, QUOTE E'\x01', DELIMITER E'\x02', ENCODING 'UTF8')"
-_MARK_SHARED_IDS: Final = f"""
-    UPDATE fed_lines SET line = line || jsonb_build_object('of', '{LEFT_OUT}', 'query', line -> 'of')
-    WHERE (line ->> 'of', line ->> 'id') IN (
-        SELECT line ->> 'of', line ->> 'id' FROM fed_lines WHERE line ->> 'of' <> '{LEFT_OUT}'
-        GROUP BY 1, 2 HAVING count(*) > 1)"""
 _IDENTITY: Final = """
     blocked IS TRUE AS blocked, erased IS TRUE AS erased, crm.desk_hash(id) AS source_hash,
     crm.desk_hash(lower(name)) AS name_hash, crm.desk_hash(lower(email)) AS address_hash,
@@ -80,8 +78,10 @@ _KNOWN: Final = "contact_id, source_id, source_hash, generation, name_hash, addr
 _WITH_LEFT_OUT: Final = f"""
     INSERT INTO fed_customers AS f ({_KNOWN}, last_hashes, blocked, erased)
     SELECT {_KNOWN}, sent_hashes, bool_or(blocked), bool_or(erased) FROM crm.desk_customers JOIN (
-        SELECT contact_id, blocked, erased FROM fed_marks JOIN crm.desk_customers USING (source_hash)
-        WHERE query = 'customers' AND NOT is_gone
+        SELECT contact_id, blocked, erased FROM fed_marks JOIN (
+            SELECT DISTINCT ON (source_hash) * FROM crm.desk_customers
+            WHERE source_hash IN (SELECT source_hash FROM fed_marks) ORDER BY source_hash, is_gone, generation DESC
+        ) newest USING (source_hash) WHERE query = 'customers'
         UNION ALL SELECT contact_id, blocked, erased AND m.name_hash IS NOT DISTINCT FROM k.name_hash
         FROM fed_marks m JOIN crm.desk_customers k USING (address_hash)
         UNION ALL SELECT contact_id, blocked, erased
@@ -222,11 +222,10 @@ async def _stage(tx: Tx, body: bytes, digest: str) -> int:
     """Fill the tables, with the desk's opt-outs. Returns how many customers an erasure keeps out. Raises BadInput."""
     connection = tx.connection
     await connection.execute("CREATE TEMPORARY TABLE fed_lines (line jsonb) ON COMMIT DROP")
-    pieces = feed_lines.checked_pieces(body, digest)
     async with connection.cursor().copy(_COPY) as copy:
-        while (piece := await asyncio.to_thread(next, pieces, None)) is not None:
+        for piece in _unpacked(body, digest):
             await copy.write(piece)
-    for statement in (_MARK_SHARED_IDS, _MARKS, _CUSTOMERS, _WITH_LEFT_OUT):
+    for statement in (_MARKS, _CUSTOMERS, _WITH_LEFT_OUT):
         await _run(tx, statement)
     if not await _run(tx, "SELECT FROM fed_customers LIMIT 1"):
         raise BadInput("the feed has no customers")
@@ -234,6 +233,23 @@ async def _stage(tx: Tx, body: bytes, digest: str) -> int:
     for statement in (_WITH_OPT_OUTS, _WITH_CORRECTED_ACCOUNTS, _ORDERS):
         await _run(tx, statement)
     return sum(not row["erased"] for row in kept_out)
+
+
+def _unpacked(body: bytes, digest: str) -> Iterator[bytes]:
+    """Yield the feed's lines in pieces. Raises BadInput unless it is whole: a part would remove the other customers."""
+    decompressor, received, size = zlib.decompressobj(), hashlib.sha256(), 0
+    try:
+        while piece := decompressor.decompress(body, _PIECE_BYTES):
+            body = decompressor.unconsumed_tail
+            size += len(piece)
+            if size > _MAX_UNPACKED_BYTES:
+                raise BadInput("the feed is too large", hint="limit the queries with WHERE")
+            received.update(piece)
+            yield piece
+    except zlib.error:
+        raise BadInput("the feed is damaged") from None
+    if received.hexdigest() != digest:
+        raise BadInput("the feed is incomplete")
 
 
 async def is_applied(connection: Connection, digest: str) -> bool:

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final
 from zoneinfo import ZoneInfo
 
@@ -21,12 +21,13 @@ from threefold_crm.sql.crm_database import Database
 
 _READ_TIMEOUT_S: Final = 3.0
 _SETTINGS: Final = "SELECT coalesce(customer_words, '{}') AS customer_words, zone FROM crm.settings, crm.office"
+_SHOWN_AS_OVER: Final = timedelta(days=1)
+_EARLY_UPDATE: Final = timedelta(minutes=30)  # a text from this long before the promised time is that update
+# An attack or damaged data can have begun long before customers noticed anything, so that time is not published.
 _INCIDENTS: Final = """
-    SELECT state = 'open' AS is_open, began_at, coalesce(restored_at, resolved_at) AS ended_at, next_update_at,
-           public_text, public_at
-    FROM crm.incidents
-    WHERE NOT exercise AND duplicate_of IS NULL AND (state = 'open' OR resolved_at > now() - interval '1 day')
-    ORDER BY public_at DESC NULLS LAST LIMIT 20"""
+    SELECT state = 'open' AS is_open, coalesce(restored_at, resolved_at) AS ended_at, next_update_at, public_text,
+           public_at, CASE WHEN scenario NOT IN ('attack', 'data-damaged') THEN began_at END AS began_at
+    FROM crm.incidents WHERE NOT exercise AND duplicate_of IS NULL ORDER BY is_open DESC, ended_at DESC LIMIT 20"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -46,41 +47,42 @@ class PublicStatus:
 
 
 def status_of(incidents: Sequence[Row], silent_since: datetime | None, now: datetime) -> PublicStatus:
-    """Combine the open and the recently resolved incidents with the time since which the site does not answer."""
+    """Combine the newest incidents with the time since which the site does not answer."""
     opened = [each for each in incidents if each["is_open"]]
     ongoing = [each for each in opened if each["ended_at"] is None]
     ended_at = max((each["ended_at"] for each in opened or incidents if each["ended_at"]), default=None)
+    just_ended = [each for each in incidents if each["ended_at"] and now - each["ended_at"] < _SHOWN_AS_OVER]
 
     since: datetime | None
     if ongoing:
-        state, since = "open", min(each["began_at"] for each in ongoing)
+        state, since = "open", min((each["began_at"] for each in ongoing if each["began_at"]), default=None)
     elif silent_since and not (ended_at and ended_at > silent_since):  # an employee's later word counts more
         state, since = "silent", silent_since
-    elif ended_at:
+    elif opened or just_ended:
         state, since = "restored" if opened else "resolved", ended_at
     else:
         state, since = "well", None
 
-    published = [each for each in (incidents if state == "resolved" else opened) if each["public_text"]]
+    published = [each for each in (just_ended if state == "resolved" else opened) if each["public_text"]]
     # After the end, an earlier text about the disruption would only confuse.
     current = [each for each in published if each["is_open"] or each["public_at"] >= each["ended_at"]]
     next_update = min((each["next_update_at"] for each in opened if _owes_update(each, now)), default=None)
     return PublicStatus(
         state=state,
         since=since,
-        messages=[(each["public_at"], each["public_text"]) for each in current],
+        messages=sorted(((each["public_at"], each["public_text"]) for each in current), reverse=True),
         next_update=next_update,
         is_overdue=next_update is not None and next_update < now,
-        takes_reports=bool(opened or silent_since),
+        takes_reports=bool(opened) or state == "silent",
     )
 
 
 def _owes_update(incident: Row, now: datetime) -> bool:
-    """Return whether a promised update is still to come. A later text, or the service's return, keeps the promise."""
+    """Return whether a promised update is still to come. A text at that time keeps it, as does the return."""
     promised = incident["next_update_at"]
     if promised is None:
         return False
-    is_kept = incident["ended_at"] or (incident["public_at"] and incident["public_at"] >= promised)
+    is_kept = incident["ended_at"] or (incident["public_at"] and incident["public_at"] >= promised - _EARLY_UPDATE)
     return bool(promised > now or not is_kept)
 
 

@@ -90,7 +90,7 @@ async def favicon() -> Response:
 
 @router.get("/join")
 async def join(request: Request) -> Response:
-    return _page(request, "join.html")
+    return _page(request, "join.html", is_desk=is_desk(request))
 
 
 @router.get("/signin")

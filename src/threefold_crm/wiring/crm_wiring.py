@@ -23,7 +23,7 @@ from threefold.settings.sections.sections import CrmSettings
 from threefold_crm import api, pages
 from threefold_crm.clocks import answer_clocks
 from threefold_crm.clocks.escalation import escalation
-from threefold_crm.crm_services import Offers, Services
+from threefold_crm.crm_services import DeskOffers, Services
 from threefold_crm.datalog.change_hub import ChangeHub
 from threefold_crm.edge import read_only_state
 from threefold_crm.edge.crm_app import AppDeps, Pages, create_app, edge_migrations
@@ -192,7 +192,7 @@ def application(
         records=_records_client(settings),
         console_url=settings.console.url(),
         desk=desk,
-        offers=_offers_of_desk(settings) if desk else Offers(),
+        offers=_offers_of_desk(settings) if desk else DeskOffers(),
     )
     app = create_app(
         AppDeps(
@@ -214,9 +214,9 @@ def application(
     return MeasuredApp(app, database, clock, measured.resume)
 
 
-def _offers_of_desk(settings: CrmSettings) -> Offers:
+def _offers_of_desk(settings: CrmSettings) -> DeskOffers:
     has_calls = settings.calls is not None and settings.calls.configured
-    return Offers(calls=has_calls, mailbox=settings.crm.mail.imap_server is not None)
+    return DeskOffers(calls=has_calls, mailbox=settings.crm.mail.imap_server is not None)
 
 
 def _site_link(

@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
-import json
-import zlib
-
-from tests.support.crm.desk import SITE, Desk
+from tests.support.crm.desk import Desk
 from threefold.kernel.protocols.desk_protocol import FeedResult
 
 ORDERS = "INSERT INTO orders SELECT id, id, 5, 'EUR', current_date FROM customers"
@@ -54,23 +50,11 @@ async def test_a_question_holds_back_no_block_and_no_single_erasure(desk: Desk) 
     assert await desk.tables_with("Person 2x") == []
 
 
-async def test_the_desk_leaves_out_what_another_release_sends_and_it_cannot_store(desk: Desk) -> None:
-    wrong = [{"name": "\0"}, {"name": "\ud800"}, {"name": None}, {"name": "x" * 201}, {"email": "n/a"}, {"phone": 7}]
-    wrong += [
-        {"country": "D"},
-        {"other_phones": "1; " * 30 + "1"},
-        {"erased": "maybe"},
-        {"city": "\x01", "blocked": True},
-    ]
-    customers = [
-        {"of": "customers", "id": str(n), "name": f"Person {n}x", "email": f"p{n}@example.com"} for n in range(1, 21)
-    ]
-    records = [each | change for each, change in zip(customers, wrong, strict=False)] + customers[10:] + customers[-1:]
-    order = {"of": "orders", "customer_id": "unknown", "cents": 1, "currency": "EUR", "date": None, "later": "\0"}
-    wrong = [{}, {"cents": -1}, {"cents": 2**63}, {"cents": float("nan")}, {"currency": None}, {"date": "2026-02-30"}]
-    records += [order | {"id": str(number)} | change for number, change in enumerate(wrong)]
-    records += [order, {"of": "a later kind", "id": "\0"}]
-    lines = "".join(f"{json.dumps(each)}\n" for each in records).encode() + b"no JSON"
-
-    result = await desk.link.take_feed(SITE, hashlib.sha256(lines).hexdigest(), zlib.compress(lines), is_agreed=False)
-    assert result == FeedResult(blocked=1, orders_changed=1, left_out=19)
+async def test_an_invalid_row_erases_a_customer_who_is_gone(desk: Desk) -> None:
+    await desk.feed()
+    await desk.crm.create("queries", contact_id=await desk.contact(3), subject="It keeps the data")
+    await desk.feed("DELETE FROM customers WHERE id = 3")
+    assert await desk.tables_with("Person 3x")
+    twice = "INSERT INTO customers (id, erased) VALUES (3, true), (3, true)"
+    assert await desk.feed(twice) == FeedResult(erased=1, left_out=2)
+    assert await desk.tables_with("Person 3x") == []

@@ -18,7 +18,7 @@ from tests.support.crm.smtp_server import smtp_server
 from tests.support.crm.statements import Answer, World, world
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.protocols.desk_protocol import SiteHeartbeat
-from threefold_crm.crm_services import Offers
+from threefold_crm.crm_services import DeskOffers
 from threefold_crm.datalog import hash_chains
 from threefold_crm.edge.crm_app import edge_migrations
 from threefold_crm.emergency_desk import waiting_reports
@@ -52,9 +52,9 @@ class Office:
         headers = {"content-type": "application/x-www-form-urlencoded"}
         return await self.pages.ask("POST", path, urlencode(fields or {"empty": ""}).encode(), headers=headers)
 
-    async def open_incident(self, *, exercise: bool = False) -> str:
+    async def open_incident(self, scenario: str = "attack", *, exercise: bool = False) -> str:
         async with self.desk.crm.database.write(SYSTEM) as tx:
-            row = await open_by_hand(tx, "attack", title="Secret title", summary="Secret note", exercise=exercise)
+            row = await open_by_hand(tx, scenario, title="Secret title", summary="Secret note", exercise=exercise)
         return f"/incidents/{row['id']}"
 
     async def tell(self, incident: str, **fields: str) -> None:
@@ -76,7 +76,7 @@ async def office(desk: Desk) -> AsyncIterator[Office]:
     await desk.sql("UPDATE crm.mail_server SET configured = true")
     async with world(desk.crm.database, Actor(UserRole.ADMINISTRATOR, user=ada["id"], name="Ada")) as pages:
         state = pages._app.state
-        state.services = replace(state.services, desk=desk.link, mail_sender="Acme", offers=Offers(False, False))
+        state.services = replace(state.services, desk=desk.link, mail_sender="Acme", offers=DeskOffers(False, False))
         yield Office(desk, pages)
 
 
@@ -84,6 +84,7 @@ async def test_reports_share_few_mails_and_wait_on_the_pages_until_they_are_answ
     desk, incident = office.desk, await office.open_incident()
     await desk.feed("UPDATE customers SET phone = '030 111111'")
     assert "Please enter a number" in text_of(await office.post("/help", **REPORT, phone="soon"))
+    assert "Please enter a number" in text_of(await office.post("/help", **REPORT, phone="1" * 41))
     assert "Its number is 1" in text_of(await office.post("/help", **REPORT, phone="0171 222222"))
     assert "0171 222222" in await office.read("/desk/issues.csv")
     assert (await desk.crm.get("contacts", await desk.contact(7)))["phone"] == "030 111111"
@@ -131,6 +132,7 @@ async def test_the_status_page_follows_the_day_and_shows_only_what_is_published(
         for text in ("is disrupted", "Next update: 2099-01-01 10:00 UTC", "A <i>fire Dear customer, we are down. Rep")
     )
     assert "Secret" not in page
+    assert "began" not in page  # an attack's start stays internal
     await office.tell(incident, subject="For some", body="Chosen", publish="yes")
     assert "Chosen" in await office.read("/help")
     with pytest.raises(Invalid):
@@ -154,6 +156,9 @@ async def test_the_status_page_follows_the_day_and_shows_only_what_is_published(
         ({"next_update_at": -1}, None, ("open", True, 0)),
         ({"next_update_at": -2, "public_at": -1}, None, ("open", False, 1)),
         ({"next_update_at": -1, "ended_at": -2}, -5, ("restored", False, 0)),
+        ({"next_update_at": -1, "public_at": -1.1}, None, ("open", False, 1)),
+        ({"next_update_at": -1, "public_at": -2}, None, ("open", True, 1)),
+        ({"is_open": False, "ended_at": -25, "public_at": -25}, -30, ("well", False, 0)),
         ({"ended_at": -2}, -1, ("silent", False, 0)),
         ({"is_open": False, "ended_at": -2, "public_at": -3}, None, ("resolved", False, 0)),
         ({"is_open": False, "ended_at": -2, "public_at": -2}, -1, ("silent", False, 0)),
@@ -182,7 +187,7 @@ async def test_every_text_for_customers_can_be_replaced(office: Office, tmp_path
     own = dict.fromkeys(DEFAULTS, "<ü>") | {"language": "de", "open_text": "{time}", "time": "{year}ü"}
     await office.post("/desk/words", **own)
     shown = [await office.pages.ask("GET", "/help"), await office.post("/help", **REPORT)]
-    incident = await office.open_incident()
+    incident = await office.open_incident("site-lost")
     shown += [await office.post("/help", email="x", phone="x"), await office.post("/help", **REPORT)]
     shown += [await office.pages.ask("GET", f"/unsubscribe/{token}") for token in ("x", "0" * 64)]
     year = f"{datetime.now(UTC).year}ü"

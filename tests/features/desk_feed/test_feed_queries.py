@@ -81,7 +81,14 @@ async def test_an_invalid_order_is_counted(pg: Cluster, amount: str, currency: s
 async def test_a_failure_of_the_orders_still_gives_the_customers(pg: Cluster, orders: str, message: str) -> None:
     found = await read(pg, PEOPLE, orders)
     assert found.counts["customers"] == 3
-    assert message in str(found.orders_failure)
+    assert message in str(found.failure)
+
+
+async def test_a_flag_that_may_be_an_opt_out_is_a_failure_of_a_feed_with_all_other_rows(pg: Cluster) -> None:
+    rows = "VALUES (1, 'Ida', NULL, NULL), (2, 'Odd', NULL, date '2026-04-03')"
+    found = await read(pg, f"SELECT * FROM ({rows}) c (id, name, email, blocked)", "")
+    assert [found.counts[name] for name in ("customers", "invalid_customers")] == [1, 1]
+    assert "may hide an opt-out of the customer '2': blocked is '2026-04-03'" in str(found.failure)
 
 
 @pytest.mark.parametrize(

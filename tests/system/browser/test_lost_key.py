@@ -9,6 +9,8 @@ import pytest_asyncio
 from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person, crm_server
+from threefold_crm.edge import invitations
+from threefold_crm.model.permissions import SYSTEM
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PASSWORD = "a long sentence to sign in with"
@@ -57,11 +59,11 @@ async def test_a_password_does_so_while_the_browser_has_its_cookies(desk: CrmSer
     async with desk.person(browser) as emil:
         page = emil.page
 
-        async def enter_password() -> None:
+        async def enter_password(password: str = PASSWORD) -> None:
             await page.get_by_text("Use a password instead").click()
             if "/signin" in page.url:
                 await page.get_by_label("Email address").fill("emil@example.com")
-            await page.get_by_label("Password").fill(PASSWORD)
+            await page.get_by_label("Password").fill(password)
             await page.keyboard.press("Enter")
 
         await page.goto(f"/join#{await desk.invite_employee()}")
@@ -78,4 +80,17 @@ async def test_a_password_does_so_while_the_browser_has_its_cookies(desk: CrmSer
         await expect(page.get_by_label("Invitation link")).to_be_visible()
         await emil.check_layout("desk-no-way")
         await emil.check_accessibility()
+
+        # The new invitation also helps if the password is forgotten.
+        ((user,),) = await desk.cluster.sql("SELECT id FROM crm.users WHERE email = 'emil@example.com'")
+        async with desk.database() as database, database.write(SYSTEM) as tx:
+            again = await invitations.invite(tx, user)
+        await page.goto(f"/join#{again.token}")
+        await expect(page.get_by_role("button", name="Add this device")).to_be_visible()
+        await emil.check_layout("desk-join-again")
+        await enter_password(PASSWORD.upper())
+        await emil.sees_heading("Emergency desk")
+        await return_after_months(desk, emil)
+        await enter_password(PASSWORD.upper())
+        await emil.sees_heading("Emergency desk")
         assert emil.console_errors() == []

@@ -23,7 +23,7 @@ from threefold.host.postgres_setup.administrator import Administrator
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary, active_primary
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.output.words import exact_duration, plural
+from threefold.kernel.output.words import exact_duration
 from threefold.kernel.parsing.text_file import read_text, stripped
 from threefold.kernel.protocols.desk_protocol import FeedResult, SendingSite
 from threefold.postgres.conninfo import database_name
@@ -78,7 +78,7 @@ def _example_lines(feed: Feed) -> Iterator[str]:
     yield ""
 
 
-def _changes_line(result: FeedResult, feed: Feed) -> str:
+def _changes_line(result: FeedResult) -> str:
     """Return the line that says what has changed at the desk."""
     labels = {name: name for name in ("added", "changed", "blocked", "removed", "erased")}
     labels["kept_out"] = "kept out by an erasure"
@@ -86,9 +86,6 @@ def _changes_line(result: FeedResult, feed: Feed) -> str:
     parts = [f"customers: {of_customers}"] if of_customers else []
     if result.orders_changed:
         parts.append(f"orders: {result.orders_changed:,} written")
-    refused = result.left_out - feed.counts["invalid_customers"] - feed.counts["invalid_orders"]
-    if refused > 0:
-        parts.append(f"{plural(refused, 'more row')} left out as invalid")
     return _line("at the desk", *(parts or ["nothing has changed"]))
 
 
@@ -130,7 +127,7 @@ async def connect(given: ConnectOptions) -> None:
     given.output.report(
         _feed_facts(queries, found) | {"url": url, "result": asdict(result)},
         *_content_lines(queries, found),
-        _changes_line(result, found),
+        _changes_line(result),
         *_connected_lines(url, settings),
     )
 
@@ -144,10 +141,10 @@ async def feed(given: FeedOptions) -> None:
     dsn, leader = await _production(settings)
     queries, found = await _read(given, dsn)
     result = await _send(given, client, SendingSite(settings.system.name, leader.epoch), found)
-    if found.orders_failure:
-        raise _without_orders(found.orders_failure)
+    if found.failure:
+        raise _after_sending(found.failure)
     facts = _feed_facts(queries, found) | {"url": client.url, "result": asdict(result)}
-    given.output.report(facts, *_content_lines(queries, found), _changes_line(result, found))
+    given.output.report(facts, *_content_lines(queries, found), _changes_line(result))
 
 
 async def _preview(given: FeedOptions, settings: Settings) -> None:
@@ -224,8 +221,8 @@ def _superuser(given: _Given) -> Administrator | None:
     return own
 
 
-def _without_orders(failure: ThreefoldError) -> ThreefoldError:
-    """Add to a failure of the orders that the rest of the feed has arrived."""
+def _after_sending(failure: ThreefoldError) -> ThreefoldError:
+    """Add to the failure of a part of the feed that the rest has arrived."""
     kind = BadInput if isinstance(failure, BadInput) else Unavailable
     return kind(f"the customers were sent, but {failure.message}", hint=failure.hint)
 
@@ -234,8 +231,13 @@ async def _send(given: _Given, client: DeskClient, sender: SendingSite, found: F
     """Send a feed, and ask on a terminal if it would remove or block many. Raises Refused without that consent."""
     given.output.note(f"updating the desk at {client.url}")
     failure = ""
-    if found.orders_failure:
-        error = _without_orders(found.orders_failure)
+    if (found.orders_failure or found.counts["invalid_customers"]) and not await client.keeps_left_out_rows():
+        raise found.orders_failure or BadInput(
+            "the feed has invalid customers, and this desk would remove them",
+            hint="upgrade the desk, or correct the rows that `threefold desk feed --dry-run` names",
+        )
+    if found.failure:
+        error = _after_sending(found.failure)
         failure = f"{error.message[:_MAX_FAILURE]}; hint: {error.hint}"  # as a heartbeat has it
     result = await client.feed(sender, found.digest, found.body(), is_agreed=given.yes, failure=failure)
     if not result.question:

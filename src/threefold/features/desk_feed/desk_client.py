@@ -42,6 +42,10 @@ class DeskClient:
         """Ask what the desk knows of its site. This does not count as a heartbeat."""
         return from_json(DeskState, await self._ask("GET", desk_protocol.STATE_PATH, {}))
 
+    async def keeps_left_out_rows(self) -> bool:
+        """Ask whether the desk knows the marks of a feed. Release 0.4.0 takes a row that is left out as gone."""
+        return desk_protocol.KNOWS_MARKS in await self._ask("GET", desk_protocol.STATE_PATH, {})
+
     async def beat(self, sender: SendingSite, heartbeat: SiteHeartbeat) -> DeskState:
         """Tell the desk that the database runs."""
         body = json.dumps(asdict(heartbeat)).encode()
@@ -52,7 +56,7 @@ class DeskClient:
     ) -> FeedResult:
         """Bring the desk up to date. The rows are only sent if its last feed had another digest.
 
-        ``failure`` says why the feed lacks its orders. The desk then keeps reporting a failed feed.
+        ``failure`` says what the feed lacks. The desk then keeps reporting a failed feed.
         """
         parameters = asdict(sender) | {"digest": digest, "is_agreed": is_agreed, "failure": failure}
         answer = await self._ask("POST", desk_protocol.ROWS_PATH, parameters, b"", _FEED_TIMEOUT_S)

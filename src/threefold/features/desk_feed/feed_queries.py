@@ -23,7 +23,7 @@ from psycopg import pq
 from psycopg.rows import dict_row
 
 from threefold.features.desk_feed import rows
-from threefold.features.desk_feed.rows import InvalidRowError, Record, wrong_query
+from threefold.features.desk_feed.rows import InvalidRowError, Record, UnreadableFlagError, wrong_query
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.output.words import first_line, size
@@ -155,6 +155,7 @@ class Feed:
         self.invalid: list[Record] = []  # the first of each query, with the reason
         self.has_opt_out_in_invalid_row = False
         self.orders_failure: ThreefoldError | None = None
+        self._flag_failure: ThreefoldError | None = None
         self.cents: Counter[str] = Counter()  # of the orders, by currency
         self.examples: dict[str, list[Record]] = {"customers": [], "orders": []}
         self._hash = hashlib.sha256()
@@ -165,6 +166,11 @@ class Feed:
     def digest(self) -> str:
         """Return the hash by which the desk recognises a feed that it has already."""
         return self._hash.hexdigest()
+
+    @property
+    def failure(self) -> ThreefoldError | None:
+        """Return why a person has to look at this feed, although it can be sent."""
+        return self._flag_failure or self.orders_failure
 
     def body(self) -> bytes:
         """Return the records as they are sent. Raises BadInput if the desk would refuse their size."""
@@ -191,13 +197,15 @@ class Feed:
         self.counts["without_date"] += record["date"] is None
         self.cents[record["currency"]] += record["cents"]
 
-    def add_invalid(self, query: str, mark: Record, reason: str) -> None:
+    def add_invalid(self, query: str, mark: Record, error: InvalidRowError) -> None:
         self._add(LEFT_OUT, mark)
         self.counts[f"invalid_{query}"] += 1
         self.counts["orders_left_out"] += query == "orders"
         self.has_opt_out_in_invalid_row |= "blocked" in mark or "erased" in mark
         if self.counts[f"invalid_{query}"] <= _EXAMPLES:
-            self.invalid.append({"query": query, "id": mark.get("id"), "reason": reason})
+            self.invalid.append({"query": query, "id": mark.get("id"), "reason": str(error)})
+        if isinstance(error, UnreadableFlagError) and self._flag_failure is None:
+            self._flag_failure = wrong_query(query, f"may hide an opt-out of the customer {mark['id']!r}: {error}")
 
     def add_orders_failure(self, failure: ThreefoldError) -> None:
         self._add(ORDERS_INCOMPLETE, {})
@@ -241,7 +249,7 @@ async def _read_into(feed: Feed, connection: _Connection, name: str, query: str,
             else:
                 feed.add_order(rows.order_of(row, today))
         except InvalidRowError as error:
-            feed.add_invalid(name, rows.mark_for(name, row), str(error))
+            feed.add_invalid(name, rows.mark_for(name, row), error)
 
 
 async def check_query(dsn: str, database: str, name: str, query: str) -> None:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import plain_blanks
-from threefold.kernel.protocols.desk_protocol import MAX_CENTS, ORDER_DAYS, mark_of
+from threefold.kernel.protocols.desk_protocol import ORDER_DAYS
 
 Record = dict[str, Any]
 
@@ -28,6 +28,7 @@ COLUMNS: Final = {
 }
 SHARES_ID: Final = "shares_id"  # a further column of each row: whether another row has the same id
 _REQUIRED: Final = {"customers": ("id", "name", "email"), "orders": ("id", "amount", "currency", "date")}
+_MAX_CENTS: Final = 10**15
 _MAX_TEXT: Final = 200
 _MAX_PHONE: Final = 40
 _MAX_OTHER_PHONES: Final = 20
@@ -41,6 +42,10 @@ _BLANKS: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f]+")
 
 class InvalidRowError(ValueError):
     """A row cannot be sent. The text says why."""
+
+
+class UnreadableFlagError(InvalidRowError):
+    """A customer's `blocked` or `erased` is neither true nor false, so an opt-out or an erasure may be missed."""
 
 
 def wrong_query(query: str, problem: str, hint: str = "") -> BadInput:
@@ -69,16 +74,20 @@ def customer_of(row: Mapping[str, Any]) -> Record:
         return {"id": row["id"], "erased": True}
     for name in ("blocked", "erased"):
         if _flag(row.get(name)) not in _TRUE | _FALSE:
-            raise InvalidRowError(f"{name} is {row[name][:40]!r}, not true or false")
+            raise UnreadableFlagError(f"{name} is {row[name][:40]!r}, not true or false")
     return record
 
 
 def mark_for(query: str, row: Mapping[str, Any]) -> Record:
-    """Build what the desk gets instead of an invalid row."""
+    """Build what the desk gets of an invalid row: enough to keep its copy, and to block or erase the person."""
     record = _readable_fields(row) if query == "customers" else {"id": row["id"]}
     if not _is_id(row["id"]):
         record.pop("id", None)
-    return mark_of(query, record)
+
+    names = ["id", "blocked", "erased"]
+    if not ("erased" in record and "id" in record):
+        names += ["name", "email", "phone"]
+    return {"query": query} | {name: record[name] for name in names if name in record}
 
 
 def _is_id(text: str | None) -> bool:
@@ -159,9 +168,9 @@ def _address_in(text: str) -> str:
 def _amount_of(text: str) -> Decimal:
     with suppress(InvalidOperation):
         amount = Decimal(text)
-        if amount.is_finite() and amount < MAX_CENTS // 100:
+        if amount.is_finite() and amount < _MAX_CENTS // 100:
             return amount
-    raise InvalidRowError(f"the amount is {text[:40]!r}, not a number below {MAX_CENTS // 100:,}")
+    raise InvalidRowError(f"the amount is {text[:40]!r}, not a number below {_MAX_CENTS // 100:,}")
 
 
 def _day_of(text: str) -> date | None:

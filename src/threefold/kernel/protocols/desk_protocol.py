@@ -5,9 +5,8 @@ docs/reference/desk.md describes the requests. The two may run different release
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 PREFIX: Final = "/feed/"
 STATE_PATH: Final = f"{PREFIX}state"
@@ -16,20 +15,12 @@ ROWS_PATH: Final = f"{PREFIX}rows"
 MAX_ROWS: Final = 1_000_000  # of each query
 ORDER_DAYS: Final = 730  # older orders are not sent
 MAX_FEED_BYTES: Final = 64 * 2**20  # compressed
-MAX_CENTS: Final = 10**15
 # The field "of" of a feed's line is "customers", "orders", or one of these.
 LEFT_OUT: Final = "left_out"  # the mark of an invalid row
 ORDERS_INCOMPLETE: Final = "orders_incomplete"  # the query has failed, so an order that is missing is not gone
+KNOWS_MARKS: Final = "knows_marks"  # a further field of the state of a desk that reads those two
 _INTERVALS_UNTIL_OLD: Final = 3
 _MIN_OLD_S: Final = 600.0
-
-
-def mark_of(query: str, record: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what a feed says of an invalid row: enough to keep the desk's copy, and to block or erase the person."""
-    names = ["id", "blocked", "erased"]
-    if not (record.get("erased") and "id" in record):
-        names += ["name", "email", "phone"]
-    return {"query": query} | {name: record[name] for name in names if name in record}
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,4 +92,4 @@ class FeedResult:
     kept_out: int = 0  # the desk has erased them, and the application has not
     orders_changed: int = 0
     question: str = ""
-    left_out: int = 0  # invalid rows of both queries, including those that the site has marked
+    left_out: int = 0  # invalid rows of both queries

@@ -26,7 +26,7 @@ _Sender = Annotated[SendingSite, Depends(_sender)]
 
 @router.get(desk_protocol.STATE_PATH)
 async def state(request: Request) -> dict[str, Any]:
-    return {"desk": asdict(desk_of(request).state)}
+    return {"desk": asdict(desk_of(request).state) | {desk_protocol.KNOWS_MARKS: True}}
 
 
 @router.post(desk_protocol.HEARTBEAT_PATH)

@@ -19,7 +19,7 @@ from threefold_crm.emergency_desk import issues
 from threefold_crm.model.crm_errors import InvalidValue
 from threefold_crm.model.field_validation import parse_text
 from threefold_crm.model.permissions import SYSTEM
-from threefold_crm.model.record_types import Field, FieldType
+from threefold_crm.model.record_types import PHONE, Field, FieldType
 from threefold_crm.pages import form_input
 from threefold_crm.pages.rendering import render_public
 from threefold_crm.request_context import Row
@@ -29,7 +29,7 @@ router = APIRouter()
 _FIELDS: Final = (
     (Field("name", required=True), "invalid_text"),
     (Field("email", FieldType.EMAIL, required=True), "invalid_email"),
-    (Field("phone", default="", maximum=60), "invalid_phone"),
+    (Field("phone", default="", maximum=PHONE.maximum), "invalid_phone"),
     (Field("subject", required=True), "invalid_text"),
     (Field("body", FieldType.LONG, required=True, maximum=10_000), "invalid_text"),
 )

@@ -34,7 +34,7 @@
       form.elements.device.value ||= self.threefold.deviceName();
       const hasCredentials = invitation.methods?.length > 0;
       byId("join-known").hidden = !hasCredentials;
-      byId("join-new").hidden = hasCredentials;
+      byId("join-new").hidden = hasCredentials && !byId("join-anew"); // after months, a desk's password may be forgotten
       if (!passkeys.available()) {
         form.querySelector("[data-how='passkey']").hidden = true;
         byId("join-password").open = true;
@@ -88,8 +88,9 @@
   form.addEventListener("keydown", (event) => {
     if (event.key !== "Enter" || event.isComposing || !event.target.matches("input")) return;
     event.preventDefault();
-    const usesPassword = event.target === form.elements.password || byId("join-password").open;
-    const method = !byId("join-known").hidden ? "known" : usesPassword ? "password" : "passkey";
+    const isKnown = !byId("join-known").hidden;
+    const usesPassword = event.target === form.elements.password || (!isKnown && byId("join-password").open);
+    const method = usesPassword ? "password" : isKnown ? "known" : "passkey";
     form.querySelector(`[data-how="${method}"]`).click();
   });
 
