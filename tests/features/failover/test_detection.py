@@ -217,7 +217,7 @@ def test_a_refusal_may_expire_sooner_than_a_success() -> None:
 def test_a_sentinel_logs_each_change_once() -> None:
     logged: dict[str, str] = {}
     first = {what: (words, well) for what, words, well in changes(REPORT, logged)}
-    assert first["PostgreSQL at office"] == ("answers, but a commit waits for the stores", False)
+    assert first["PostgreSQL at office"] == ("answers, but a save waits for the stores", False)
     assert first["PostgreSQL at cloud"] == ("is unreachable: its host does not answer", False)
     assert first["store S2"] == ("does not answer, or only with errors", False)
     assert first["the protection service"] == ("is streaming", True)

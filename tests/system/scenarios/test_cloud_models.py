@@ -127,7 +127,7 @@ def _copy_settings(testbed: PageTestbed, host: str) -> None:
 
 async def _begin_work(testbed: PageTestbed) -> None:
     """Lets commits wait for the stores, and starts the application at both sites."""
-    for statement in first_block(f"{_FIRST_STEPS}#6-let-commits-wait-for-the-stores", "sql").splitlines():
+    for statement in first_block(f"{_FIRST_STEPS}#6-let-saves-wait-for-the-stores", "sql").splitlines():
         await testbed.sql("db", statement)
     await _wait_for_status(testbed, '"protection": "protected"')
     servers = f"{testbed.addresses['db']},{testbed.addresses['dr']}"

@@ -81,9 +81,7 @@ async def _start_provider(testbed: PageTestbed) -> None:
 
 async def _protect(testbed: PageTestbed) -> None:
     role = first_block(f"{testbed.page}#3-prepare-the-copys-server", "sql")
-    wait_for_stores = first_block(
-        "docs/howto/protect-an-existing-postgresql.md#6-let-commits-wait-for-the-stores", "sql"
-    )
+    wait_for_stores = first_block("docs/howto/protect-an-existing-postgresql.md#6-let-saves-wait-for-the-stores", "sql")
     await _start_server(testbed, "dr", "host all,replication all all", fsync="on")
     await testbed.sql("dr", role.replace("...", PASSWORD))
     await testbed.start_stores()

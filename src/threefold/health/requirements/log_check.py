@@ -66,7 +66,7 @@ async def check_log(
     is the number of the switch that made the primary's site active. It has ended the fences of earlier catch-ups.
     """
     if spool is not None:
-        cause = f"{spool} holds saves"
+        cause = f"{spool} holds saves that may not be in the stores yet"
         effect = "`threefold protect` writes them to the log first, or sets the file aside if the log has gone on"
         return LogCheck(Finding("log-spool", Severity.WARNING, cause, _PROTECT, effect, subject=_NAME))
     rolled_back: dict[str, str] = {}

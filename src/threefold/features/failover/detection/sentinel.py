@@ -59,7 +59,7 @@ def _of_primary(seen: PostgresObservation) -> tuple[str, bool]:
     """Return a PostgreSQL server's status text for the log, "" if it is unknown, and whether it is healthy."""
     if seen.sql is ProbeResult.OK and seen.write is ProbeResult.SILENT:
         waits = {WriteWait.STORES: "the stores", WriteWait.DISK: "its disk"}.get(seen.waits, "something")
-        return f"answers, but a commit waits for {waits}", False
+        return f"answers, but a save waits for {waits}", False
     if seen.sql is ProbeResult.OK:
         return ("answers as a standby" if seen.condition is ServerCondition.STANDBY else "answers"), True
     if seen.sql is ProbeResult.REFUSED:
