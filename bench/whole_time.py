@@ -9,8 +9,8 @@ Each recovers over the same line, encrypted. The line has no delay, and is fast 
 programs are already installed, and the peers already have their configuration. whole_time_peers.py has their steps.
 
 Threefold's time begins with `threefold recover FILE`, without systemd, and ends when a save with a new file has
-returned from two stores. It is compared with the estimate that `threefold status` gave before the disaster, without a
-drill. The timeline of its steps goes to stderr.
+returned from two stores. It does not include a snapshot that `up` may take after that. It is compared with the estimate
+that `threefold status` gave before the disaster, without a drill. The timeline of its steps goes to stderr.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ import os
 import shutil
 import sys
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
@@ -124,14 +124,14 @@ class _Office:
 
     def protect(self) -> None:
         """Start `threefold up`, and keep the recovery file away from the machine."""
-        self._start_until_results(1, "up", str(self._folder), "--admin", SUPERUSER)
+        self._start_until(lambda: True, "up", str(self._folder), "--admin", SUPERUSER)
         shutil.copy(next(self._folder.glob("*.recovery")), self._recovery_file)
 
     def save(self) -> None:
         """Save a file and commit, as the application does. Raises RuntimeError unless that waits for the stores."""
         (self._files / f"saved-{time.time_ns()}").write_bytes(os.urandom(_FILE_BYTES))
         self._sql("INSERT INTO pgbench_history (mtime) VALUES (now())")
-        if self._sql(_WAITED_FOR) != [(2,)]:
+        if not self._saves_wait():
             raise RuntimeError("commits do not wait for the DRaaS server and the files agent")
 
     def estimate(self) -> dict[str, Any]:
@@ -177,10 +177,10 @@ class _Office:
         """Bring the database, the files and the protection back, from two stores."""
         self._line.set_silent(self._rented[1].port)
         places = ("--folder", str(self._folder), "--into", str(self._recovered))
-        # Without services, the command goes on as `threefold up`, which has a result of its own.
+        # Without services, the command goes on as `threefold up`.
         options = ("--yes", "--no-service", "--set", "archive_mode=off")  # the archive is pgBackRest's
         began = time.monotonic()
-        events = self._start_until_results(2, "recover", str(self._recovery_file), *places, *options)
+        events = self._start_until(self._saves_wait, "recover", str(self._recovery_file), *places, *options)
         self.save()
         protected_s = time.monotonic() - began
         _show_timeline(events)
@@ -188,20 +188,23 @@ class _Office:
         restored_s = min(second for second, event in events if event["type"] == "result")
         return WayBack(replayed_s, restored_s, protected_s)
 
-    def _start_until_results(self, count: int, *arguments: str) -> _Events:
-        """Start a command that keeps running, and return its events once it has printed this many results."""
+    def _saves_wait(self) -> bool:
+        return self._sql(_WAITED_FOR) == [(2,)]
+
+    def _start_until(self, is_ready: Callable[[], bool], *arguments: str) -> _Events:
+        """Start a command that keeps running. Return its events once it has printed a result and ``is_ready`` holds."""
         log = self._rig.base / "up.log"
         log.write_text("")
         began = time.monotonic()
         events: _Events = []
         self._rig.start("up", *self._rig.threefold(*arguments, "--json"), environment=self._variables)
 
-        def has_results() -> bool:
+        def is_done() -> bool:
             lines = [each for each in log.read_text().split("\n")[:-1] if each.startswith("{")]
             events.extend((time.monotonic() - began, json.loads(each)) for each in lines[len(events) :])
-            return sum(event["type"] == "result" for _, event in events) >= count
+            return any(event["type"] == "result" for _, event in events) and is_ready()
 
-        self._rig.until(has_results, f"`threefold {arguments[0]}`", _MAX_WAIT_S)
+        self._rig.until(is_done, f"`threefold {arguments[0]}`", _MAX_WAIT_S)
         return events
 
     def _threefold(self, *arguments: str, **variables: str) -> str:

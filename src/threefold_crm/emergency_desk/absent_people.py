@@ -1,6 +1,6 @@
 """Finds the employees who may be unable to sign in at the desk on the day.
 
-Nobody needs the desk for months. Meanwhile people change their phones and forget their passwords, and after 400 days a
+A desk stays unused for months. Meanwhile people change their phones and forget their passwords, and after 400 days a
 browser drops the cookie with which a password enrols it again (edge/reenrolment.py). A sign-in shows that the way in
 still works, and renews that cookie.
 """

@@ -93,7 +93,7 @@ def _connected_lines(url: str, settings: Settings) -> list[str]:
     return [
         "",
         f"The desk at [bold]{escape(url)}[/] is connected.",
-        f"It is fed every {exact_duration(settings.desk.every.total_seconds())}, and notices if this site is silent.",
+        f"It is fed every {exact_duration(settings.desk.every.total_seconds())}, and notices if this site is down.",
         "Next:  write the plan there, and invite the employees.",
         "       Print the recovery sheet again: threefold keys sheet",
     ]

@@ -116,7 +116,7 @@ async def check_mail(context: Context) -> list[Finding]:
 
 
 async def check_sign_ins(context: Context) -> list[Finding]:
-    """Return a note that names who should sign in at a desk, and a reminder, because nobody looks at an idle desk."""
+    """Return a note that names who should sign in at a desk, and a reminder, because an idle desk has no visitors."""
     settings = context.settings
     if not settings.desk.here or settings.crm is None:
         return []
@@ -155,7 +155,7 @@ def _at_desk(state: DeskState, url: str, now: datetime) -> Iterator[Finding]:
         return
     if state.is_silent:
         cause = f"the site {state.system} has been silent since {_time(state.heard_at)}"
-        consequence = "its database, its line or Threefold there is down"
+        consequence = "its database, its internet connection or Threefold there is down"
         remedy = f"if customers are affected, open an incident at {url}"
         since_s = max(now.timestamp() - state.heard_at, 0.0)
         yield Finding(_SILENT, Severity.WARNING, cause, remedy, consequence, "desk", since_s=since_s, at_once=True)

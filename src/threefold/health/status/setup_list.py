@@ -186,7 +186,7 @@ def _watch(host: SetupHost, receivers: Sequence[str], option: str) -> SetupItem:
     if host.has_outside_heartbeat:
         text = "A heartbeat is set: its monitor reports when the calls end."
     elif host.has_desk:
-        text = "The emergency desk reports when this site is silent."
+        text = "The emergency desk reports when this site is down."
     elif host.has_site:
         text = "The connected site reports when this desk does not answer."
     elif host.has_outside_heartbeat is None and not watchers:

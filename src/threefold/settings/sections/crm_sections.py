@@ -47,7 +47,7 @@ class CrmMailSection(Section):
         default=None,
         ge=1,
         le=10**9,
-        description="The e-mails that the account may send in a day; an outreach warns if it needs more. Absent: the "
+        description="The e-mails that the account may send in a day; a notice warns if it needs more. Absent: the "
         "limit of Gmail or Microsoft 365.",
     )
     journal: Path = Field(
