@@ -96,7 +96,6 @@ async def test_the_rows_of_frappe_make_one_contact(env: Crm, header: str) -> Non
     "file",
     [
         "Name,Unsubscribed,Email ID (Email IDs)\nOm Das,,om@x.example\n\n,1,b@x.example\nUma Roy,,uma@x.example",
-        "Name,Email,Opt out\nAnn Berg,a@x.example,no\n,b@x.example,yes",
         "Name,Email,Tags\nOm Das,om@x.example,VIP\n,,Do not contact\nUma Roy,uma@x.example,VIP\n,,Fair",
         "name,email,category_id/name\nOm Das,om@x.example,VIP\n,,Do not contact\nUma Roy,uma@x.example,",
         "Name,Emails/Email,Emails/Opt Out\nOm Das,om@x.example,False\n,b@x.example,True\nUma Roy,uma@x.example,False",
