@@ -1,4 +1,4 @@
-"""Prints the results as Markdown tables for docs/explanation/performance.md."""
+"""Prints the results as Markdown tables for bench/README.md."""
 
 from __future__ import annotations
 

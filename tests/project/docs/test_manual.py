@@ -30,17 +30,11 @@ def measured(titles: tuple[str, ...], row: str, column: int) -> str:
 
 
 def test_each_figure_of_the_readme_is_that_of_its_measurement() -> None:
-    commits = ("clients", "`pg_receivewal`: TPS")
-    replay = ("pgBackRest's store and replay",)
-    snapshot = ("", "seconds", "CPU s: command, stores, PostgreSQL")
-    files = ("100,000 files, 5 GB",)
-    expected = [
-        (measured(commits, "8", 5), measured(commits, "8", 2)),
-        (measured(commits, "32, 20 ms away", 5), measured(commits, "32, 20 ms away", 2)),
-        (measured(replay, "a local folder, tuned", 2), measured(replay, "a local folder, tuned", 1)),
-        (measured(snapshot, "Threefold recovery, `--production`", 1), measured(snapshot, "pgBackRest recovery", 1)),
-        (measured(files, "Threefold", 1), measured(files, "restic", 1)),
-    ]
+    saves = ("clients", "`pg_receivewal`: p50 ms", "p99 ms", "recommended stores: p50 ms")
+    recoveries = ("database, files", "data is back: the peers", "Threefold", "people work: the peers", "Threefold")
+    expected = [(measured(saves, clients, 3), measured(saves, clients, 1)) for clients in ("1", "8")]
+    for sizes in ("0.35 GB, 0.1 GB", "3.2 GB, 1.0 GB"):
+        expected.append((measured(recoveries, sizes, 4), measured(recoveries, sizes, 3)))
     rows = table_rows("README.md", "", "Threefold", "the peer")
     assert [(ours.split()[0], theirs.split()[0]) for _, ours, theirs, _ in rows] == expected
 

@@ -17,7 +17,7 @@ from threefold.kernel.output.words import exact_duration
 from threefold.storage.traffic.prices import Prices, Provider
 
 _READS_AT_ONCE: Final = 4  # the number of parallel reads in a recovery
-_START_S: Final = 10.0  # for PostgreSQL to start, replay and promote; see docs/explanation/performance.md
+_START_S: Final = 10.0  # for PostgreSQL to start, replay and promote; see bench/README.md
 _SWITCH_S: Final = 5.0  # from the decision to the first confirmed change; see the same page
 _WAYS: Final = (("sync", "warm"), ("sync", "cold"), ("async", "warm"), ("async", "cold"))
 

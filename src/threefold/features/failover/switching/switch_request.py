@@ -29,7 +29,7 @@ from threefold.protect.sites.agent_beacon import SiteAgentStatus
 from threefold.protect.sites.switch_steps import Active, StepKind, Switch, is_automatic
 from threefold.recover.machine.lacks import LACKS
 
-_WARM_S: Final = 2.0  # measured in docs/explanation/performance.md
+_WARM_S: Final = 2.0  # measured in bench/README.md
 
 # A planned switch waits until the standby has replayed the rest of the log: this much takes a second or two.
 _MAX_BEHIND_BYTES: Final = 256 * 2**20
