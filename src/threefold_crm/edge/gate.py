@@ -79,8 +79,10 @@ def is_public(path: str) -> bool:
 
 def _asks_for_status(scope: Scope, request_headers: RequestHeaders) -> bool:
     """Return whether a visitor opens the bare address of an emergency desk, without any sign of an enrolled device."""
-    if scope["path"] != "/" or scope["method"] != "GET" or not is_desk(Request(scope)):
+    if scope["path"] not in {"/", f"{REPORT_PATH}/"} or scope["method"] != "GET" or not is_desk(Request(scope)):
         return False
+    if scope["path"] != "/":  # the status page, typed with a final slash
+        return True
     has_header = any(map(request_headers.get, ("dpop", "authorization", "hx-request")))
     has_cookie = any(map(request_headers.cookie, (user_sessions.COOKIE, reenrolment.COOKIE)))
     return not has_header and not has_cookie

@@ -12,7 +12,7 @@ _TOKEN_LENGTH: Final = 10
 _TOKEN: Final = re.compile(rf"(?:#|\+)([0-9A-Z]{{{_TOKEN_LENGTH}}})(?![0-9A-Z])", re.IGNORECASE | re.ASCII)
 _OWN_ID: Final = re.compile(r"<threefold\.([0-9a-f]{32})\.([0-9]{1,9})@[^>]+>", re.IGNORECASE)
 _MESSAGE_ID: Final = re.compile(r"[!-;=?-~]{1,500}")  # printable ASCII without blanks and angle brackets
-_NUMBER: Final = re.compile(r" \(issue #[0-9]+\)(?= \[#)")  # of an earlier case, before its token
+_NUMBER: Final = re.compile(r" \((?:issue )?#[0-9]+\)(?= \[#)")  # of an earlier case, before its token
 _MAX_TOKENS: Final = 20
 
 
@@ -30,9 +30,10 @@ def tokens_in(texts: Iterable[str]) -> list[str]:
     return list(dict.fromkeys(found))[:_MAX_TOKENS]
 
 
-def with_number(subject: str, number: int) -> str:
+def with_number(subject: str, number: int, language: str = "en") -> str:
     """The subject with the number of its case, for people. A number can be guessed, so it never matches a reply."""
-    return f"{_NUMBER.sub('', subject)} (issue #{number})"
+    word = "issue " if language.lower().startswith("en") else ""
+    return f"{_NUMBER.sub('', subject)} ({word}#{number})"
 
 
 def own_message_id(mail: UUID, resends: int, domain: str) -> str:

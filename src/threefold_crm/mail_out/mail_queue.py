@@ -59,11 +59,12 @@ async def enqueue(tx: Tx, letter: Letter) -> UUID:
 async def send_answer(tx: Tx, kind: str, case: Row, interaction: Row) -> None:
     """Queue an employee's answer for the customer of the case."""
     customer = await customer_of(tx.connection, case["contact_id"])
+    words = await customer_words(tx.connection)
     letter = Letter(
         "answer",
         customer["email"],
         customer["full_name"],
-        identifiers.with_number(case["subject"], case["number"]),
+        identifiers.with_number(case["subject"], case["number"], words.text("language")),
         interaction["body"],
         f"/cases/{kind}/{case['id']}",
         (kind, case["id"]),
@@ -79,8 +80,10 @@ async def send_receipt(tx: Tx, kind: str, case: Row) -> None:
     customer = await customer_of(tx.connection, case["contact_id"])
     if customer["email"]:
         address, name, key = customer["email"], customer["full_name"], (kind, case["id"])
-        link, subject = f"/cases/{kind}/{case['id']}", identifiers.with_number(case["subject"], case["number"])
-        text = (await customer_words(tx.connection)).text("receipt")
+        words = await customer_words(tx.connection)
+        link = f"/cases/{kind}/{case['id']}"
+        subject = identifiers.with_number(case["subject"], case["number"], words.text("language"))
+        text = words.text("receipt")
         await enqueue(tx, Letter("receipt", address, name, subject, text, link, key, case["contact_id"]))
 
 

@@ -30,6 +30,7 @@ from threefold_crm.mail_out.smtp import SmtpServer
 from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid
 from threefold_crm.model.customer_words import DEFAULTS, CustomerWords
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
+from threefold_crm.pages.readiness.outreach_pages import translations
 from threefold_crm.readiness.incidents.incidents import open_by_hand
 from threefold_crm.readiness.outreach import texts, waves
 from threefold_crm.sql.migrate import crm_set, migrate
@@ -142,7 +143,8 @@ async def test_the_status_page_follows_the_day_and_shows_only_what_is_published(
 
     await office.post(f"{incident}/outreach/scope")
     await office.tell(incident, script="all-clear")
-    assert "Our service is returning" in await office.read("/help")
+    returning = await office.read("/help")
+    assert ("Our service is returning" in returning, "Next update" in returning) == (True, False)
     await office.post(f"{incident}/resolve", anyway="true")
     last = await office.read("/help")
     assert all(text in last for text in ("The disruption is over", "Our service works again"))
@@ -180,6 +182,18 @@ def test_a_published_notice_has_no_detail_of_a_customer() -> None:
     assert published == "Hi customer,\n\nWe are down. \nWe fix it.\n\nBye"
 
 
+def test_an_abbreviation_or_a_date_leaves_no_half_sentence_on_the_status_page() -> None:
+    body = "Es hat gebrannt. Wir melden uns am 8. Januar bis ca. {next_update} wieder. Danke."
+    assert texts.for_everybody(texts.Text("de", "", body), "it", CustomerWords()) == "Es hat gebrannt. Danke."
+
+
+@pytest.mark.parametrize(("language", "for_english"), [("de", None), ("en", "en")])
+def test_a_desk_in_another_language_suggests_no_english_text(language: str, for_english: str | None) -> None:
+    scripts = [{"id": each, "title": "First notice", "language": each} for each in ("de", "en", "fr")]
+    chosen = translations({"script": "de"}, scripts, CustomerWords({"language": language}))
+    assert {name: script and script["id"] for name, script in chosen.items()} == {"en": for_english, "fr": "fr"}
+
+
 async def test_every_text_for_customers_can_be_replaced(office: Office, tmp_path: Path) -> None:
     desk = office.desk
     for wrong in ({"language": '"><b>'}, {"thanks_text": "{numer}"}, {"send": "{name}"}, {"send": "a\0b"}):
@@ -212,6 +226,7 @@ async def test_every_text_for_customers_can_be_replaced(office: Office, tmp_path
     reply, receipt, notice = (mail.get_body(("plain",)).get_content().split() for mail in mails)
     footer = ["--", "Ruft", "an", "<ü>", "https://crm.example.org/help"]
     assert (reply, receipt, notice[:-1]) == (["Gut", *footer], ["<ü>", *footer], ["<ü>", *footer, "<ü>"])
+    assert " (#1) [#" in mails[0]["Subject"]
     assert (mails[0]["Reply-To"], "mailto" in mails[2]["List-Unsubscribe"]) == (None, False)
     assert "<ü>" not in mails[2].get_body(("html",)).get_content()
 

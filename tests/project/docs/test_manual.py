@@ -33,8 +33,8 @@ def test_each_figure_of_the_readme_is_that_of_its_measurement() -> None:
     saves = ("clients", "`pg_receivewal`: p50 ms", "p99 ms", "recommended stores: p50 ms")
     recoveries = ("database, files", "data is back: the peers", "Threefold", "people work: the peers", "Threefold")
     expected = [(measured(saves, clients, 3), measured(saves, clients, 1)) for clients in ("1", "8")]
-    for sizes in ("0.35 GB, 0.1 GB", "3.2 GB, 1.0 GB"):
-        expected.append((measured(recoveries, sizes, 4), measured(recoveries, sizes, 3)))
+    sizes = ("0.35 GB, 0.1 GB", "3.2 GB, 1.0 GB")
+    expected += [(measured(recoveries, each, 4), measured(recoveries, each, 3)) for each in sizes]
     rows = table_rows("README.md", "", "Threefold", "the peer")
     assert [(ours.split()[0], theirs.split()[0]) for _, ours, theirs, _ in rows] == expected
 

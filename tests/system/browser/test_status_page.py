@@ -28,7 +28,7 @@ async def test_a_customer_reads_the_status_and_reports_an_issue(browser: Browser
                 incident = f"/incidents/{(await incidents.open_by_hand(tx, 'site-lost'))['id']}"
             await ada.join()
             await ada.page.goto("/desk/words")
-            await ada.page.locator("#words-send").fill("Senden")
+            await ada.page.locator("#word-send").fill("Senden")
             await ada.check_layout("desk-words")
             await ada.press("Save")
             await ada.page.get_by_text("Saved.").wait_for()

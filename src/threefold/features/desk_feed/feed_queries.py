@@ -205,7 +205,8 @@ class Feed:
         if self.counts[f"invalid_{query}"] <= _EXAMPLES:
             self.invalid.append({"query": query, "id": mark.get("id"), "reason": str(error)})
         if isinstance(error, UnreadableFlagError) and self._flag_failure is None:
-            self._flag_failure = wrong_query(query, f"may hide an opt-out of the customer {mark['id']!r}: {error}")
+            problem = f"may hide an opt-out of the customer {mark['id']!r}: {error}"
+            self._flag_failure = wrong_query(query, problem, "correct that value, or the query in [desk]")
 
     def add_orders_failure(self, failure: ThreefoldError) -> None:
         self._add(ORDERS_INCOMPLETE, {})

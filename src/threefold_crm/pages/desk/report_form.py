@@ -61,7 +61,7 @@ async def send(request: Request) -> Response:
             number = await issues.report(tx, id_, values)
     except Unavailable:
         return page(request, "later", sent, 503)
-    return page(request, "thanks", values, number=number)
+    return page(request, "thanks", sent, number=number)
 
 
 def _read(sent: Row) -> tuple[Row, dict[str, str]]:

@@ -136,10 +136,11 @@ def per_minute_from(sent: Mapping[str, str]) -> int | None:
     raise Invalid("invalid limit", {"per_minute": problem}, hint=f"the limit {problem}")
 
 
-def translations(sent: Mapping[str, str], scripts: Sequence[Row]) -> dict[str, Row | None]:
+def translations(sent: Mapping[str, str], scripts: Sequence[Row], words: CustomerWords | None) -> dict[str, Row | None]:
     """Choose a script for each language that has scripts, apart from the language of the main script.
 
-    None means that the customers with that language get the main text.
+    None means that the customers with that language get the main text. A contact whose language is unknown has English,
+    so a desk with another language suggests no English translation.
     """
     by_id = {str(each["id"]): each for each in scripts}
     if (main := by_id.get(sent.get("script", ""))) is None:
@@ -147,10 +148,15 @@ def translations(sent: Mapping[str, str], scripts: Sequence[Row]) -> dict[str, R
     chosen: dict[str, Row | None] = {}
     for language, candidates in texts.by_language(scripts).items():
         if language != texts.language_of(main["language"]):
-            suggested = texts.translation(main, scripts, language)
+            may_be_unknown = language == "en" and _own_language(words) != "en"
+            suggested = None if may_be_unknown else texts.translation(main, scripts, language)
             wanted = sent.get(f"{main['id']}-{language}", str(suggested["id"]) if suggested else "")
             chosen[language] = by_id.get(wanted) if by_id.get(wanted) in candidates else None
     return chosen
+
+
+def _own_language(words: CustomerWords | None) -> str:
+    return texts.language_of(words.text("language")) if words else "en"
 
 
 def draft_from(sent: Mapping[str, str], scripts: Sequence[Row], words: CustomerWords | None) -> OutreachDraft:
@@ -162,7 +168,7 @@ def draft_from(sent: Mapping[str, str], scripts: Sequence[Row], words: CustomerW
         main = next((each for each in scripts if str(each["id"]) == sent["script"]), None)
         if main is None:
             raise Invalid("script not found", {"script": "is not an approved e-mail script of this scenario"})
-        chosen = tuple(texts.of_script(each) for each in (main, *translations(sent, scripts).values()) if each)
+        chosen = tuple(texts.of_script(each) for each in (main, *translations(sent, scripts, words).values()) if each)
     else:
         subject, body = sent.get("subject", "").strip(), sent.get("body", "").strip()
         if wrong := texts.problems(subject, body):
@@ -211,15 +217,18 @@ async def form_context(
     """The context of the form without a preview. ``sent``: its fields. Only an emergency desk has ``words``."""
     earlier = await outreach_messages.of_incident(connection, incident["id"])
     scripts = await approved_scripts(connection, incident["scenario"], "mail")
-    scripts.sort(key=lambda each: texts.language_of(each["language"]) != "en")  # the first one is preselected
+    words = await mail_queue.customer_words(connection) if is_desk(request) else None
+    scripts.sort(key=lambda each: texts.language_of(each["language"]) != _own_language(words))  # preselects the first
     return {
         "incident": incident,
         "sent": sent,
-        "words": await mail_queue.customer_words(connection) if is_desk(request) else None,
+        "words": words,
         "number": len(earlier) + 1,
         "scripts": scripts,
         "scripts_by_language": texts.by_language(scripts),
-        "translations": {each["id"]: translations({**sent, "script": str(each["id"])}, scripts) for each in scripts},
+        "translations": {
+            each["id"]: translations({**sent, "script": str(each["id"])}, scripts, words) for each in scripts
+        },
         "obstacle": await outreach_messages.obstacle(connection, incident, earlier[0] if earlier else None),
         "default_limit": earlier[0]["per_minute"] if earlier else outreach_messages.DEFAULT_PER_MINUTE,
         "placeholders": placeholders.PLACEHOLDERS,
@@ -344,8 +353,10 @@ async def start(request: Request, ctx: CurrentContext, incident: str) -> Respons
         is_new = await outreach_messages.start(tx, id_, draft, wording.scope, number)
         if is_new and public_text:
             await incidents.change(tx, id_, {"public_text": public_text})
-        if is_new and sent.get("script") == _ALL_CLEAR and context["incident"]["restored_at"] is None:
-            await incidents.change(tx, id_, {"restored_at": min(tx.now, context["incident"]["resolved_at"] or tx.now)})
+        if is_new and sent.get("script") == _ALL_CLEAR:
+            row = context["incident"]
+            restored_at = row["restored_at"] or min(tx.now, row["resolved_at"] or tx.now)
+            await incidents.change(tx, id_, {"restored_at": restored_at, "next_update_at": None})
         return redirect_reply(
             f"/incidents/{id_}/outreach", f"Message {number} {'is' if is_new else 'was already'} started."
         )

@@ -64,7 +64,8 @@ class Wording:
 async def shared_values(connection: Connection, incident_id: UUID) -> dict[str, str]:
     """The title of the incident, and the time of its next update unless that is unset or past."""
     row = (await (await connection.execute(_SHARED, [incident_id])).fetchall())[0]
-    promised = {"next_update": texts.time_text(row["at"], ZoneInfo(row["zone"]))} if row["at"] else {}
+    words = await mail_queue.customer_words(connection)
+    promised = {"next_update": words.time(row["at"].astimezone(ZoneInfo(row["zone"])))} if row["at"] else {}
     return {"incident": row["title"], **promised}
 
 

@@ -15,7 +15,8 @@ MAX_SUBJECT: Final = 200
 MAX_BODY: Final = 10_000
 _NOT_TEXT: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff]")
 _TITLES: Final = frozenset({"dr", "prof", "mr", "mrs", "ms", "herr", "frau"})
-_AFTER_SENTENCE: Final = re.compile(r"(?<=[.!?] )|(?<=[。\n])")
+# A full stop after a short word or a number may end no sentence, as in "am 8. Januar bis ca. 14 Uhr".
+_AFTER_SENTENCE: Final = re.compile(r"(?:(?<=[^\W\d]{4}\. )|(?<=\}\. ))(?![{\da-z])|(?<=[!?] )|(?<=[。\n])")
 
 Script = Mapping[str, Any]
 
