@@ -111,7 +111,7 @@ def test_pip_upgrades_from_a_git_url(home: Path) -> None:
     assert upgrade() == "threefold 0.1.0"
     check_out("HEAD")
     upgrade()
-    assert not list(home.glob("venv/lib/*/site-packages/threefold/protect"))
+    assert not list(home.glob("venv/lib/*/site-packages/threefold/bootstrap"))
     (repository / "src/threefold/kernel/added.py").write_text("print('added')")
     assert upgrade().endswith(run(*GIT, "rev-parse", "HEAD", cwd=repository)[:8])
     assert installation.run("python", "-m", "threefold.kernel.added") == "added"

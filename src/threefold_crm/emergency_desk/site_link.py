@@ -171,7 +171,7 @@ class SiteLink:
     ) -> FeedResult | None:
         """Apply a feed. Returns None if ``body`` is empty, and the desk needs the rows. Raises ThreefoldError.
 
-        ``failure`` says why the feed lacks its orders.
+        ``failure`` says what the feed lacks.
         """
         async with self._feeding:
             self._admit(sender)

@@ -124,8 +124,12 @@ async def test_the_schedule_feeds_and_reports_what_it_holds_back() -> None:
         await desk.beat(SendingSite("other", epoch=1, replaces=True), SiteHeartbeat("elsewhere", "1/1", 3600))
         (connect,) = commands_in(remedy_in(await check_site(today), "desk-away"), "desk connect")
         assert "is connected" in await today.run(at_site(connect))
-        checked = await check_site(today)
-        assert faults_in(checked, "desk-away") == faults_in(checked, "desk-feed") == []
+
+        async def is_well() -> bool:  # a heartbeat can still bring the failure of a scheduled feed from before
+            checked = await check_site(today)
+            return faults_in(checked, "desk-away") == faults_in(checked, "desk-feed") == []
+
+        await until(is_well, "a check without a fault of the desk")
 
 
 async def check_site(today: Day) -> str:

@@ -68,11 +68,13 @@ class Guide:
     async def repeat(self) -> None:
         """Run the next command until it says what the page shows."""
         command, text = self._next()
+        outputs = [""]
 
         async def agrees() -> bool:
-            return not missing(command.output, (await self._shell.run(text)).output)
+            outputs.append((await self._shell.run(text)).output)
+            return not missing(command.output, outputs[-1])
 
-        await until(agrees, f"the output that the page shows for {command}")
+        await until(agrees, f"the output that the page shows for {command}", output=lambda: outputs[-1])
 
     async def start(self, says: str, within: float = TIMEOUT_S) -> Typed:
         """Start the next command, which keeps running after it said that."""
