@@ -19,7 +19,7 @@
   attachment back, also without one store, and protects them with new keys.
 - docs/howto/docker-compose.md, with stand-ins for the official images: an Alpine database and its volume of files are
   protected, drilled, lost with a store, and recovered. Then the database changes to Debian's image.
-- An upgrade: release 0.3.0 is installed with pip, and its services move to the Debian package during commits and
+- An upgrade: the package of 0.4.0 follows its own tutorial, and is upgraded by the changelog's steps during commits and
   uploads. A new machine then recovers every confirmed file and row from two stores. `-s` shows the longest waits.
 - The chart: the control plane separates the DRaaS servers, and refuses to evict both. The pods protect a PostgreSQL
   with CloudNativePG's settings, run all four jobs, serve metrics, and survive a killed leader and an outage of all
