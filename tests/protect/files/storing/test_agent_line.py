@@ -18,11 +18,12 @@ pytestmark = [
 ]
 SIZE = 6_000_000
 PROBE_BYTES = 6 * 2**20
+SETTINGS = {"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)", "autovacuum": "off"}
 
 
 async def test_a_file_a_snapshot_and_a_refill_cross_a_slow_line_once():
     with office_line() as line:
-        async with site(settings={"synchronous_standby_names": "FIRST 2 (threefold, threefold_files)"}) as here:
+        async with site(settings=SETTINGS) as here:
             write_files(here.home / "uploads", {"old.pdf": b"old"})
             here.configure(more='[[files]]\nname = "attachments"\npath = "uploads"\n')
             here.config.write_text(line.through(here.config.read_text()))
@@ -31,12 +32,15 @@ async def test_a_file_a_snapshot_and_a_refill_cross_a_slow_line_once():
             await agent.wait_for_output("files stored")
             await here.primary.sql("SELECT pg_switch_wal()")  # so that the snapshot does not complete a large segment
             await here.primary.sql("CREATE TABLE first ()")
+
+            async def is_on_all_stores(prefix):
+                async with here.parts() as parts:
+                    return all([await list_keys(each, prefix) for each in parts.stores.values()])
+
+            # Each late copy of the completed segment would add 1.4 MB to the bytes of the file.
+            await until(lambda: is_on_all_stores("wal"), "all copies of the segment", every=1)
             await here.whole(waiting_bytes=0)
             line.up.shape(5, queue_s=2)
-
-            async def has_pack_everywhere():
-                async with here.parts() as parts:
-                    return all([await list_keys(each, "files/packs") for each in parts.stores.values()])
 
             before = line.up.sent_bytes()
             write_files(here.home / "uploads", {"scan.pdf": os.urandom(SIZE)})
@@ -50,7 +54,7 @@ async def test_a_file_a_snapshot_and_a_refill_cross_a_slow_line_once():
                 await until(shows_backlog, "the backlog in the beacon", every=1)
             await commit
             assert line.up.sent_bytes() - before < 2.4 * SIZE
-            await until(has_pack_everywhere, "the third copy", every=2)
+            await until(lambda: is_on_all_stores("files/packs"), "the third copy", every=2)
             assert line.up.sent_bytes() - before < 3.45 * SIZE
 
             before = line.up.sent_bytes()
@@ -65,5 +69,5 @@ async def test_a_file_a_snapshot_and_a_refill_cross_a_slow_line_once():
             async with here.parts() as parts:
                 await parts.stores["S3"].delete([*held, *await list_keys(parts.stores["S3"], "files")])
             await leader.wait_for_output("store votes again")
-            assert await has_pack_everywhere()
+            assert await is_on_all_stores("files/packs")
             assert line.up.sent_bytes() - before < 1.15 * (sum(held.values()) + SIZE + PROBE_BYTES)
