@@ -50,7 +50,7 @@ def _protect_and_destroy(net: Network, installation: str, stores: Stores) -> tup
     for _ in range(30):
         crm.order()
     script = "\n".join(readme_with_pip()[:3])
-    script = re.sub("|".join(stores.urls), lambda found: stores.urls[found[0]], script)
+    script = re.sub("|".join(stores.for_readme), lambda found: stores.for_readme[found[0]], script)
     print(output := old.user(re.sub(r"--alert-webhook \S+", "", script), KEYS))
     old.wait_until_protected()
     sheet = old.user("cat dr/recovery-sheet.html")
