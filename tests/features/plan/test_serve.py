@@ -61,7 +61,7 @@ async def test_a_new_machine_serves_the_plan_when_the_database_and_stores_are_lo
         assert "Quintero" in pdf_words((await pages.get("/plan.pdf")).body)
         incident = await pages.open_incident()
         page = await pages.get(f"/incidents/{incident}")
-        assert "Call the board" in page.words  # a step of the plan
+        assert "Call the people who decide" in page.words  # a step of the plan
         assert "Scripts" in page.words
 
         here.stores["S2"].kill()
