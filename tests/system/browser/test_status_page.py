@@ -22,8 +22,9 @@ async def test_a_customer_reads_the_status_and_reports_an_issue(browser: Browser
             crm.person(browser, await crm.invite_administrator()) as ada,
             crm.person(browser, java_script_enabled=False) as ida,
         ):
-            await ida.page.goto("/")
-            await ida.sees_heading("We know of no disruption")
+            for path in ("/help", "/help/", "/"):
+                await ida.page.goto(path)
+                await ida.sees_heading("We know of no disruption")
             async with database.write(SYSTEM) as tx:
                 incident = f"/incidents/{(await incidents.open_by_hand(tx, 'site-lost'))['id']}"
             await ada.join()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -65,9 +66,8 @@ class Site:
         }
         # This machine keeps its settings, so it needs only the last two steps of a recovery.
         steps = [each.text.removeprefix("sudo ") for each in commands("docs/howto/recover-step-by-step.md")[-2:]]
-        self.left = [*readme_with_pip()[:3], *steps]
-        for word, replacement in words.items():
-            self.left = [text.replace(word, replacement) for text in self.left]
+        texts = [*readme_with_pip()[:3], *steps]
+        self.left = [re.sub("|".join(words), lambda found: words[found[0]], text) for text in texts]
 
     def follow_readme(self) -> str:
         """Run the commands up to the next `threefold up`, and return its output."""
