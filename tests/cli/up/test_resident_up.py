@@ -52,6 +52,21 @@ async def work(stack):
 with hold_up_lock(home.folder, None) as lock:
     execute(foreground.run(home, output, work, with_guard=False), output)
 """
+# Only the main thread holds the signal back. Another one receives it when no handler of the program can run any more.
+_SIGNAL_IN_THE_LAST_MOMENT = """
+import threading
+never = threading.Event()
+threading.Thread(target=never.wait, daemon=True).start()
+def execve(*arguments, execve=os.execve):
+    received = threading.Event()
+    if callable(signal.getsignal(signal.SIGTERM)):
+        signal.signal(signal.SIGTERM, lambda *_: received.set())
+    os.kill(os.getpid(), signal.SIGTERM)
+    while not received.is_set():
+        never.wait(0.01)
+    execve(*arguments)
+os.execve = execve
+"""
 _MAX_OWN_BYTES = 24e6
 
 
@@ -126,6 +141,11 @@ async def test_a_signal_during_the_change_stops_it(tmp_path: Path, step: str) ->
     signalling = f"shrink.{step} = lambda *all, step=shrink.{step}: signal.raise_signal(15) or step(*all)"
     async with _up(tmp_path, signalling) as up:
         await up.result()
+
+
+async def test_a_signal_to_another_thread_reaches_the_small_program(tmp_path: Path) -> None:
+    async with _up(tmp_path, _SIGNAL_IN_THE_LAST_MOMENT) as up:
+        assert (await up.result())["stopped"]
 
 
 @pytest.mark.parametrize("fault", ["shrink.version = lambda: 'earlier'", "os.execve = lambda *_: open('/')"])
