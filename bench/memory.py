@@ -218,6 +218,7 @@ def _steps(site: _Site, megabytes: int, rest_s: float) -> Iterator[tuple[str, Ca
     yield "at rest again", lambda: None
     yield "snapshot", lambda: site.run("snapshot")
     yield "second import", lambda: site.load(megabytes // 3)
+    site.vacuum()
     yield "drill", lambda: site.run("drill", "run")
     yield "limited snapshot", lambda: site.run("snapshot", THREEFOLD_SNAPSHOT__MAX_MEMORY=str(MIN_LIMIT_BYTES))
     yield "scrub", lambda: site.run("store", "scrub")

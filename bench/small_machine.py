@@ -40,6 +40,7 @@ class Peaks:
     private: int = 0
     without_files: int = 0  # of ``total``
     by_process: Counter[str] = field(default_factory=Counter)
+    killed_first: set[str] = field(default_factory=set)  # the processes that give way if memory runs out
 
 
 class SmallMachine:
@@ -104,6 +105,8 @@ class SmallMachine:
         for pid in self._pids():
             with suppress(OSError, ValueError):  # it has ended
                 names[pid] = _name_of(pid)
+                if Path(f"/proc/{pid}/oom_score_adj").read_text() == "1000\n":
+                    peaks.killed_first.add(names[pid])
                 words = Path(f"/proc/{pid}/smaps_rollup").read_text().split()
                 private[names[pid]] += int(words[words.index("Pss_Anon:") + 1])
                 without_files += sum(int(words[words.index(line) + 1]) for line in ("Pss_Anon:", "Pss_Shmem:"))

@@ -23,6 +23,17 @@ del blocks[:-1]  # the last block keeps the heap from shrinking
 while psutil.Process().memory_info().rss > before - 40e6:
     time.sleep(0.05)
 """
+_ENTRIES = """
+import sys, psutil
+from threefold.kernel.machine import malloc, resources
+resources.memory_bytes = lambda: int(sys.argv[1]) * 10**6
+malloc.return_large_blocks()
+malloc.return_entries_if_memory_is_short()
+entries = [b"x" * 1_000_000 for _ in range(50)]
+before = psutil.Process().memory_info().rss
+del entries[::2]
+print((before - psutil.Process().memory_info().rss) // 10**6)
+"""
 _LEAN = """
 import sys
 from threefold.kernel.process import log_format
@@ -54,6 +65,13 @@ def test_the_limit_of_a_cgroup_counts_without_its_cached_files(groups, files, tm
 
 def test_a_quiet_process_returns_what_a_burst_has_freed() -> None:
     subprocess.run([sys.executable, "-c", _BURST], check=True, timeout=60)
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc keeps freed entries")
+@pytest.mark.parametrize(("machine_mb", "returned_mb"), [(1000, 25), (4000, 0)])
+def test_a_small_machine_gets_freed_entries_back_immediately(machine_mb: int, returned_mb: int) -> None:
+    done = subprocess.run([sys.executable, "-c", _ENTRIES, str(machine_mb)], capture_output=True, check=True)
+    assert int(done.stdout) == pytest.approx(returned_mb, abs=3)
 
 
 def test_the_log_and_the_http_client_load_no_unused_libraries() -> None:

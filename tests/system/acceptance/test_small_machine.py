@@ -17,3 +17,5 @@ def test_a_whole_life_fits_into_1_gb() -> None:
         pytest.skip(str(error))
     assert 0 < peaks["snapshot"].by_process["snapshot"] <= USUAL_BYTES / 1e6
     assert 0 < peaks["limited snapshot"].by_process["snapshot"] <= MIN_LIMIT_BYTES / 1e6
+    assert "records watch" in peaks["busy snapshot"].killed_first
+    assert not {"protect", "files", "guard"} & peaks["busy snapshot"].killed_first

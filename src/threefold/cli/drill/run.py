@@ -29,6 +29,7 @@ from threefold.features.drill.setup import DrillSetup
 from threefold.features.drill.workspace import already_running
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
+from threefold.kernel.machine.out_of_memory import give_way_for_memory
 from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.output.words import duration
 from threefold.protect.components import Components, open_parts
@@ -44,6 +45,7 @@ _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "ski
 
 async def run(given: DrillRunOptions) -> None:
     keep_large_blocks()
+    give_way_for_memory()
     if given.from_stores or given.recovery_file:
         from threefold.cli.drill.from_sheet import folder_from_stores  # noqa: PLC0415 - only with --from-stores
 
@@ -75,7 +77,6 @@ async def _run(
         with present("drill", system_id(parts)) as first:
             if not first:
                 raise already_running()
-            workspace.give_way_for_memory()
             setup.workspace.claim()
             try:
                 await _drill(parts, setup, output)

@@ -27,7 +27,7 @@ from threefold.host.serving.settings_keeper import SettingsKeeper
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
 from threefold.kernel.machine.machine_id import this_machine
-from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.machine.malloc import return_entries_if_memory_is_short, return_large_blocks
 from threefold.kernel.process.child_process import python_command
 from threefold.kernel.report import log_event
 from threefold.protect.components import (
@@ -63,6 +63,7 @@ from threefold.upkeep.prune.renew import keep_locked
 
 def protect(given: ProtectOptions) -> None:
     return_large_blocks()
+    return_entries_if_memory_is_short()
     if given.all_systems and given.take_over:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
     snapshot_turn = asyncio.Lock()

@@ -20,7 +20,9 @@ from threefold.health.alerts.alerts_wiring import channels_of, check_secrets
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.machine.malloc import return_large_blocks
+from threefold.kernel.machine.malloc import return_entries_if_memory_is_short, return_large_blocks
+from threefold.kernel.machine.out_of_memory import give_way_for_memory
+from threefold.kernel.machine.resources import is_memory_short
 from threefold.kernel.process.tasks import first_to_end
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts
@@ -36,6 +38,9 @@ def watch(given: WatchOptions) -> None:
     settings = given.settings
     os.nice(_NICENESS)
     return_large_blocks()
+    return_entries_if_memory_is_short()
+    if is_memory_short():
+        give_way_for_memory()  # no save waits for the watcher, and the next one continues at its position
     execute(until_signal(_monitored(given, settings.system.name)), given.output, logs=True)
     given.output.result({"stopped": True}, "stopped")
 

@@ -115,9 +115,3 @@ async def turn_on_machine(clock: Clock, note: Callable[[str], None], name: str =
             note("waiting for the end of another scheduled drill on this machine")
         waited = True
         await clock.sleep(_TURN_POLL_S)
-
-
-def give_way_for_memory() -> None:
-    """Ask Linux to kill this process and its children before any other if memory runs out."""
-    with suppress(OSError):
-        Path("/proc/self/oom_score_adj").write_text("1000")

@@ -7,7 +7,8 @@ never shrink: the DRaaS server used a quarter more memory than it needed. A fixe
 The threshold is above the size of a log entry (1 MiB), because entries are allocated and freed all the time. Each mmap
 costs a page fault for every 4 KiB, which was a third of the DRaaS server's CPU time with much WAL. M_TRIM_THRESHOLD
 keeps some free memory at the top of the heap, so that entries do not cause constant returns and new requests. When
-the process is quiet, it returns that too, and the free pages within the heap.
+the process is quiet, it returns that too, and the free pages within the heap. With little memory, the processes that
+handle entries accept those page faults (`return_entries_if_memory_is_short`).
 
 All threads share one heap, so that each reuses the blocks that the others have freed. By default, glibc makes up to
 eight heaps for each core.
@@ -53,6 +54,17 @@ def return_large_blocks() -> None:
     _watch_for_quiet()
 
 
+def return_entries_if_memory_is_short() -> None:
+    """Make malloc return freed log entries too, on a machine with little memory. Call `return_large_blocks` first.
+
+    During an import, the gaps that freed entries leave in the heap reach 100 MB. Segments are too large to reuse them.
+    """
+    from threefold.kernel.machine.resources import is_memory_short  # noqa: PLC0415 - the smallest processes have no psutil
+
+    if is_memory_short():
+        return_all_buffers()
+
+
 def share_one_heap() -> None:
     """Let all later threads use the main heap. Call it before the first thread starts.
 
@@ -69,7 +81,7 @@ def return_free_pages() -> None:
 def return_all_buffers() -> None:
     """Make malloc return even medium-sized freed blocks, such as chunks and entries, to the system.
 
-    This is for a process whose later phases cannot reuse the heaps of other threads.
+    This is for a process that would not reuse that memory, as when its later phases run in other threads.
     """
     _mallopt(_M_MMAP_THRESHOLD, _BUFFER_BYTES)
 
