@@ -14,6 +14,7 @@ from urllib.parse import quote
 import pytest
 
 from tests.support.storage.memory import MemoryStore
+from tests.support.storage.wrong_replies import send_wrong_formats
 from threefold.host.serving.settings_keeper import SettingsKeeper
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
@@ -21,6 +22,7 @@ from threefold.kernel.errors import BadInput
 from threefold.recover.before.find_systems import _scan
 from threefold.settings.sections.sections import load
 from threefold.settings.stored_settings import WITHHELD, StoredSettings, put_settings, read_newest
+from threefold.storage.quorum.store_status import Format
 
 KEYRING = Keyring(b"k" * 32)
 KEY_ID, SECRET = "AKIA0123456789ABCDEF", "wJalr/K7MDENG+bPxRfiCYEXAMPLE"
@@ -81,6 +83,16 @@ async def test_each_change_is_stored_once(keep: Any, monkeypatch: pytest.MonkeyP
     rotated = KEYRING.followed_by(b"n" * 32).activated()
     newest = await keep(TEXT, rotated, process=4)
     assert (newest.number, newest.key_id) == (4, rotated.key_id)
+
+
+async def test_a_damaged_reply_does_not_become_the_id_of_a_store(keep: Any, stores: dict[str, Any]) -> None:
+    for name, store in stores.items():
+        await store.create("format", Format(1, KEYRING.key_id, name).encode())
+    assert (await keep(TEXT)).incarnations == {name: name for name in stores}
+    send_wrong_formats(stores["S2"], [Format(1, KEYRING.key_id, "S9").encode()])
+    assert (await keep(TEXT, process=2)).incarnations["S2"] == "S2"
+    stores["S2"].objects["format"] = Format(1, KEYRING.key_id, "filled again").encode()
+    assert (await keep(TEXT, process=3)).incarnations["S2"] == "filled again"
 
 
 async def test_an_unchanged_file_causes_no_request(keep: Any, stores: dict[str, Any], tmp_path: Path) -> None:

@@ -12,6 +12,7 @@ from typing import Any, cast
 import pytest
 
 from tests.support.storage.memory import MemoryStore
+from tests.support.storage.wrong_replies import send_wrong_formats
 from tests.support.waiting import outlast
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.keys import Keyring
@@ -198,20 +199,22 @@ _LOST, _BACK = "store lost", "store votes again from the next epoch on"
     [
         ([b"garbled"], []),
         ([_REFILLED], []),
-        ([b"garbled", _REFILLED], [_LOST, _BACK]),
-        ([b"garbled", b"garbled", _OTHER_LOG], [_LOST, _BACK]),
+        ([b"garbled", _REFILLED], []),
+        ([b"garbled", b"garbled"], []),
+        ([b"garbled", Unknown("timed out")] * 3, []),
+        ([b"garbled"] * 4, [_LOST, _BACK]),
+        ([*[b"garbled"] * 4, _OTHER_LOG], [_LOST, _BACK]),
+        ([_REFILLED, b"garbled", Unknown("timed out")], [_LOST, _BACK]),
+        ([b"garbled"] * 1000, [_LOST]),
+        ([b"garbled", Unknown("timed out"), *[b"garbled"] * 1000], [_LOST]),
+        ([b"garbled", ABSENT], [_LOST]),
         ([_REFILLED] * 1000, [_LOST]),
         ([_REFILLED, Unknown("timed out")], [_LOST, _BACK]),
         ([ABSENT], [_LOST]),
     ],
 )
 async def test_a_format_object_that_is_damaged_in_transit_costs_no_vote(idle: _System, replies, events) -> None:
-    read, left = idle.stores["S3"].read, list(replies)
-
-    async def with_wrong_replies(key: str, **options):
-        return left.pop(0) if key == object_keys.FORMAT and left else await read(key, **options)
-
-    idle.stores["S3"].read = with_wrong_replies
+    send_wrong_formats(idle.stores["S3"], replies)
     await outlast(120)
     assert [each for each in idle.events if each in {_LOST, _BACK, "store may not vote"}] == events
 

@@ -10,6 +10,7 @@ from tests.support.storage.joint_membership import FORMAT, JOINT, KEYRING, _Join
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING as STORED
 from tests.support.storage.stored_data import create_stored_data
+from tests.support.storage.wrong_replies import send_wrong_formats
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader import store_replacement
@@ -163,3 +164,41 @@ async def test_a_store_that_stayed_in_one_replacement_can_be_replaced_next() -> 
     for pair in (("S2", "S4"), ("S2", "S5"), ("S4", "S5")):
         queried = {name: stores.get(name, MemoryStore(name)) for name in pair}
         assert await Driver(queried, clock).run(newest_announcement(pair, STORED), timeout_s=2) == second, pair
+
+
+async def test_a_damaged_format_object_of_the_new_store_is_reported_once_with_its_remedy() -> None:
+    joint, warnings = _JointMembership(), []
+    assert await joint.last()
+    joint.joining.report = lambda _, **facts: warnings.append(facts["reason"])
+    objects = joint.stores["S4"].objects
+    intact = objects[object_keys.FORMAT]
+    objects[object_keys.FORMAT] = b"garbled"
+    assert not await joint.last()
+    assert not await joint.last()
+    assert warnings == [joint.joining.reason]
+    assert "invalid: run `threefold store replace S3 --abandon`" in joint.joining.reason
+    objects[object_keys.FORMAT] = intact
+    assert await joint.last()
+
+
+@pytest.mark.parametrize("wrong", [b"garbled", replace(FORMAT, incarnation="changed").encode()])
+@pytest.mark.parametrize("intact_before", range(8))
+async def test_one_damaged_reply_does_not_let_a_staying_store_join(wrong: bytes, intact_before: int) -> None:
+    joint = _JointMembership()
+    joint.stores["S1"].objects[object_keys.FORMAT] = replace(FORMAT, incarnation="of S1").encode()
+    joint.stores["S3"].objects[object_keys.FORMAT] = replace(FORMAT, incarnation="of S3").encode()
+    joint.joining.target = joint.stores["S2"]
+    send_wrong_formats(joint.stores["S2"], [*[None] * intact_before, wrong])
+    assert not await joint.last()
+
+
+@pytest.mark.parametrize(
+    "replies",
+    [[b"garbled"], [None, b"garbled"], [None, None, Unknown("timed out")], [b"garbled", Unknown("timed out")]],
+)
+async def test_a_bad_line_does_not_let_the_leaving_store_join(replies) -> None:
+    joint = _JointMembership()
+    for name in ("S3", "S4"):
+        joint.stores[name].objects[object_keys.FORMAT] = replace(FORMAT, incarnation="leaving").encode()
+    send_wrong_formats(joint.stores["S3"], replies)
+    assert not await joint.last()

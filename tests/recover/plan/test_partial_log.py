@@ -6,6 +6,7 @@ import pytest
 
 from tests.support.sites.recovery import CLOCK
 from tests.support.storage.memory import MemoryStore
+from tests.support.storage.wrong_replies import send_wrong_formats
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.lsn import Lsn
@@ -16,8 +17,8 @@ from threefold.storage.quorum.history import Span, encode_start
 from threefold.storage.quorum.log_walk import IncompleteStore
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
-from threefold.storage.quorum.recovery_reader import read_extent
-from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.recovery_reader import agreed_format, read_extent
+from threefold.storage.quorum.store_status import Format, StoreStatuses
 from threefold.storage.stores.store import Unknown
 
 OLD, NEW = bytes(32), bytes([1]) * 32
@@ -60,6 +61,23 @@ async def test_the_partial_log_ends_before_the_damage(
     partial = await read_partial_log(stores, keyring, CLOCK, [], lambda _: None)
     assert partial is not None
     assert partial.end == BEGIN + 100 * (DAMAGED_SLOT - 1)
+
+
+@pytest.mark.parametrize("names", [("S1",), ("S1", "S2", "S3")])
+async def test_a_damaged_reply_for_the_format_does_not_change_the_partial_log(names: tuple[str, ...]) -> None:
+    keyring = Keyring(OLD)
+    stores = _stores(keyring, INITIAL_MEMBERSHIP, names)
+    right = await read_partial_log(stores, keyring, CLOCK, [], lambda _: None)
+    assert right is not None
+    send_wrong_formats(stores["S1"], [Format(7, keyring.founding, "S1", wal_segment_bytes=2**20).encode()])
+    assert await read_partial_log(stores, keyring, CLOCK, [], lambda _: None) == right
+
+
+def test_two_stores_overrule_a_wrong_size_in_the_format_of_the_third() -> None:
+    keyring = Keyring(OLD)
+    members = {name: Format(7, keyring.founding, name) for name in ("S1", "S2", "S3")}
+    members["S1"] = Format(7, keyring.founding, "S1", wal_segment_bytes=16777217)
+    assert agreed_format(StoreStatuses(members, (), {}), keyring, 2).wal_segment_bytes == 2**24
 
 
 async def test_a_gap_on_the_only_store_that_is_read_is_not_reported_as_damage() -> None:

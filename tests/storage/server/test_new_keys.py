@@ -10,10 +10,12 @@ from tests.support.service.command import write_secret
 from tests.support.sites.settings_text import load_good
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.server_process import BUCKET
+from tests.support.storage.wrong_replies import send_wrong_formats
 from tests.support.virtual_time import virtual_time
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.disk.variables_file import LOADED_FILE
+from threefold.kernel.errors import Unavailable
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import discard_event
 from threefold.kernel.store_kinds import S3
@@ -115,6 +117,17 @@ async def test_a_key_with_fewer_rights_or_of_another_bucket_is_not_used(fault, m
     await cancel_and_wait(task)
     await store.create("log/1", b"x")
     assert "log/1" in old.objects
+
+
+async def test_a_damaged_reply_is_not_taken_for_another_bucket():
+    old, new = MemoryStore("S1"), MemoryStore("S1")
+    for each in (old, new):
+        await each.create("format", b"log")
+    store = ObservedStore(old, CLOCK, HealthBook(["S1"]))
+    for damaged in (old, new):
+        send_wrong_formats(damaged, [b"lug"])
+        with pytest.raises(Unavailable, match="differ"):
+            await new_keys.try_client(store, new, CLOCK)
 
 
 def test_only_a_service_that_has_lost_its_key_may_not_ask_for_the_machines_identity(monkeypatch):

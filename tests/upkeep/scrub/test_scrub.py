@@ -11,6 +11,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import DAMAGES, damage, scrub
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, EpochWriter, create_stored_data, keys_of
+from tests.support.storage.wrong_replies import send_wrong_formats
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import SEAL_BYTES, Codec
 from threefold.storage.stores.store import Gone, Unknown
@@ -207,6 +208,13 @@ async def test_a_damaged_format_object_is_reported() -> None:
     damage(system.stores["S3"], object_keys.FORMAT, "cut")
     findings = (await scrub(system)).findings
     assert [(each.store, each.key, each.mended) for each in findings] == [("S3", object_keys.FORMAT, False)]
+
+
+@pytest.mark.parametrize("timeouts", [1, 2, 3])
+async def test_a_format_object_that_is_damaged_in_transit_is_not_reported(timeouts: int) -> None:
+    system = await create_stored_data()
+    send_wrong_formats(system.stores["S3"], [*[Unknown("timed out")] * timeouts, b"garbled"])
+    assert not (await scrub(system)).findings
 
 
 def test_a_finding_names_its_store() -> None:

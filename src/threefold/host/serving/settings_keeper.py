@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -32,6 +33,7 @@ from threefold.settings.sections.desk_section import CA_FILE, KEY_FILE
 from threefold.settings.sections.sections import Settings, load_tables
 from threefold.settings.stored_settings import StoredSettings, put_settings, read_newest, secrets_of, storable_tables
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.format_reader import read_confirmed_format, valid_format
 from threefold.storage.quorum.store_status import read_store_statuses
 
 OWN_SECRETS: Final = ("postgres.password", "threefold.password", "crm.password", "records.token")
@@ -110,8 +112,7 @@ class SettingsKeeper:
         if len(parts.stores) - len(found.silent) < QUORUM:
             raise Unavailable(f"{' and '.join(found.silent)} do not answer")
         before = found.settings or StoredSettings(settings.system.name, {})
-        statuses = await Driver(parts.stores, parts.clock).run(read_store_statuses(tuple(parts.stores)))
-        incarnations = before.incarnations | {name: each.incarnation for name, each in statuses.members.items()}
+        incarnations = await self._incarnations(before.incarnations)
         new = StoredSettings(
             settings.system.name,
             storable_tables(text, settings, self._secrets),
@@ -127,6 +128,16 @@ class SettingsKeeper:
         await put_settings(parts.stores, parts.keyring, parts.clock, new)
         log_event("threefold.toml stored", version=new.number)
         return new.tables != before.tables and before.number > 0
+
+    async def _incarnations(self, known: Mapping[str, str]) -> dict[str, str]:
+        """Return the id of each store's contents. One that differs from the ``known`` one has to be confirmed."""
+        stores, found = self._parts.stores, dict(known)
+        statuses = await Driver(stores, self._parts.clock).run(read_store_statuses(tuple(stores)))
+        changed = [name for name, each in statuses.members.items() if each.incarnation != known.get(name)]
+        for name in changed:
+            if confirmed := valid_format(await read_confirmed_format(stores[name])):
+                found[name] = confirmed.incarnation
+        return found
 
     async def _superuser(self) -> str:
         with suppress(ThreefoldError, TimeoutError):

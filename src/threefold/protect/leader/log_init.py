@@ -23,6 +23,7 @@ from threefold.storage.kinds import Care, kind_of, prefixes_with
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.format_reader import read_confirmed_format, valid_format
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.recovery_reader import agreed_format
 from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
@@ -173,6 +174,9 @@ async def _create_log(
             raise Refused(f"{name} may not vote: {failed.subject}: {failed.text}", hint=failed.remedy)
         report("store probed", store=name, create_p50_ms=round(proof.create_p50 * 1000, 1))
     await require_separate(stores, clock)
+    for name, existing in statuses.members.items():  # a damaged reply must not be copied to the other stores
+        if valid_format(await read_confirmed_format(stores[name])) != existing:
+            raise Unavailable(f"{name} did not send the same format object again", hint="this is retried")
     ours = next(
         iter(statuses.members.values()),
         Format(new.system_identifier, keyring.founding, clock.new_id(), wal_segment_bytes=new.wal_segment_bytes),

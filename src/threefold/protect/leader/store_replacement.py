@@ -42,6 +42,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import put_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.format_reader import confirmed_by, read_confirmed_format, read_format_replies
 from threefold.storage.quorum.leader_change import fence
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.objects import Codec
@@ -133,7 +134,13 @@ class JoiningStore:
     refused: bool = False  # the store may not join, and is not tried again in this epoch
     _probed: bool = False
     _fenced: bool = False
+    _logged_reason: str = ""
     _verified: set[str] = field(default_factory=set)
+
+    @property
+    def _abandon_command(self) -> str:
+        """Return the command that gives this replacement up."""
+        return f"threefold store replace {self.membership.leaving} --abandon"
 
     async def ahead(self, counts: EntryFilter) -> bool:
         """Copy most of the data to the new store and verify it, while the old three stores still vote.
@@ -161,9 +168,13 @@ class JoiningStore:
             return False
         if not await self._copy(LAST, counts):
             return False
-        found = await self.target.read(object_keys.FORMAT)
+        found = await read_confirmed_format(self.target)
         if isinstance(found, bytes):
-            theirs = Format.decode(found)
+            try:
+                theirs = Format.decode(found)
+            except Damaged as damage:
+                self._set_reason(f"{damage.message}: run `{self._abandon_command}`, and choose an empty store")
+                return False
             return (theirs.log, theirs.key_id) == (self.log.log, self.log.key_id) and await self._is_separate(found)
         if found is not ABSENT or not await self._may_join():  # its address may have changed since the first pass
             return False
@@ -183,12 +194,13 @@ class JoiningStore:
         if self.leaving:
             others.append(self.leaving)
         for store in others:
-            theirs = await store.read(object_keys.FORMAT)
-            if isinstance(theirs, Unknown) and store is not self.leaving:
+            replies = await read_format_replies(store)
+            if format_object in replies:  # each store has its own incarnation
+                remedy = f"restore its address, or run `{self._abandon_command}`"
+                self._set_reason(f"it is {store.name} or a copy of it: {remedy}")
                 return False
-            if theirs == format_object:  # each store has its own incarnation
-                abandon = f"threefold store replace {self.membership.leaving} --abandon"
-                self._set_reason(f"it is {store.name} or a copy of it: restore its address, or run `{abandon}`")
+            is_excused = store is self.leaving and isinstance(replies[0], Unknown)
+            if isinstance(confirmed_by(replies), Unknown) and not is_excused:
                 return False
         return True
 
@@ -378,6 +390,7 @@ class JoiningStore:
 
     def _set_reason(self, why: str) -> None:
         """Record why the new store has to wait, for the status, and log the reason if it is new."""
-        if why != self.reason:
-            self.reason = why
+        self.reason = why
+        if why != self._logged_reason:
+            self._logged_reason = why
             self.report("the store that joins has to wait", level="warning", store=self.name, reason=why)

@@ -31,13 +31,14 @@ from threefold.storage.line.sharing import background_rules, the_line
 from threefold.storage.line.uplink import Speed
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import first_deferred_key
+from threefold.storage.quorum.format_reader import read_known_format
 from threefold.storage.quorum.receipts import exists, read_receipts, rollback_reason
 from threefold.storage.quorum.requests import Answer
 from threefold.storage.quorum.send_queue import SendQueue
 from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.probe import probe
-from threefold.storage.stores.store import ABSENT, Unknown
+from threefold.storage.stores.store import ABSENT
 
 _FILL_PERIOD_S = 2.0
 _MEMORY_PERIOD_S = 5.0  # how often the leader checks that each store still has its data
@@ -106,11 +107,7 @@ class Voters:
         while True:
             rereads_start = self._is_start_due()
             for name in list(self._appender.queues):
-                answer = await self._deps.stores[name].read(object_keys.FORMAT)
-                if isinstance(answer, bytes) and self._loss_in(name, answer):  # it may have been damaged in transit
-                    again = await self._deps.stores[name].read(object_keys.FORMAT)
-                    if not isinstance(again, Unknown):
-                        answer = again
+                answer = await read_known_format(self._deps.stores[name], self._log.incarnations[name])
                 if why := self._loss_in(name, answer):
                     self._appender.drop(name)
                     self._note_loss(name, why)
@@ -167,7 +164,7 @@ class Voters:
         except Damaged as damage:
             return damage.message
         if incarnation != self._log.incarnations[name]:
-            return "the store was emptied and filled again"
+            return "the store sent another format object: it may have been emptied and filled again"
         return ""
 
     async def _until_check_is_due(self) -> None:

@@ -30,6 +30,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.format_reader import read_format_for_recovery
 from threefold.storage.quorum.history import EarlierPart, Span
 from threefold.storage.quorum.history_files import open_history
 from threefold.storage.quorum.log_parts import line_of, part_of, timeline_of
@@ -64,7 +65,7 @@ async def read_partial_log(
 
     Returns None if nothing is left, or if a store does not answer, so that the loss is not known.
     """
-    bodies = {name: await store.read(object_keys.FORMAT) for name, store in stores.items()}
+    bodies = {name: await read_format_for_recovery(store) for name, store in stores.items()}
     if any(isinstance(body, Unknown) and not isinstance(body, Unreadable) for body in bodies.values()):
         return None
     work = _PartialLogReader(stores, keyring, clock, note)

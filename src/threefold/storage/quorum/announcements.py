@@ -24,7 +24,7 @@ from typing import Final
 from threefold.kernel.crypto.keys import NONCE_BYTES, Keyring, digest, outdated_key_file
 from threefold.kernel.crypto.sealed_document import DocumentFormat, seal_object
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.storage.quorum.constants import QUORUM, STORES
+from threefold.storage.quorum.constants import MAX_DAMAGED_READS, QUORUM, STORES
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, decode_membership, encode_membership
 from threefold.storage.quorum.object_keys import announcement_key
 from threefold.storage.quorum.requests import Answer, Answers, Create, FanOut, Pause, Procedure, Read
@@ -33,7 +33,6 @@ from threefold.storage.stores.store import ABSENT
 
 _FORMAT: Final = DocumentFormat("notice")
 _RETRY_PAUSE_S: Final = 0.3
-_MAX_DAMAGED_READS: Final = 3  # a damaged answer is read again: the damage may have happened in transit
 _GRACE_FOUR_STORES_S: Final = 1.0
 
 
@@ -105,7 +104,7 @@ def put_announcement(membership: Membership, keyring: Keyring, *, on: Sequence[s
         lacking = [store for store in lacking if find_announcement([answer_of[store]], key, keyring) != membership]
         damaged = [store for store in lacking if isinstance(answer_of[store], bytes)]
         damaged_reads = damaged_reads + 1 if damaged else 0
-        if damaged_reads >= _MAX_DAMAGED_READS:
+        if damaged_reads >= MAX_DAMAGED_READS:
             raise Unavailable(
                 f"{key} is damaged on {' and '.join(damaged)}, so the change of the stores cannot be announced there",
                 hint="delete this object there manually; it is then written again",

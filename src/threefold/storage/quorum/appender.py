@@ -36,14 +36,14 @@ from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import bundles, object_keys
 from threefold.storage.quorum.builder import SegmentBuilder, SettledWal, WholeSegment
-from threefold.storage.quorum.constants import QUORUM, WINDOW
+from threefold.storage.quorum.constants import MAX_DAMAGED_READS, QUORUM, WINDOW
 from threefold.storage.quorum.dispatcher import Dispatcher, Encoded, Send
 from threefold.storage.quorum.history import window_of
 from threefold.storage.quorum.objects import Header, LogObject, ObjectKind, raw_frame
 from threefold.storage.quorum.receipts import Receipts
 from threefold.storage.quorum.requests import Answer, Create
 from threefold.storage.quorum.segments import segment_of
-from threefold.storage.quorum.send_queue import MAX_DAMAGED_READS, QueuedObject, SendQueue
+from threefold.storage.quorum.send_queue import QueuedObject, SendQueue
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.writer_limits import LIMITS, AppenderLimits
 from threefold.storage.stores.store import ABSENT, CreateResult, Unknown

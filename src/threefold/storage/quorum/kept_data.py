@@ -16,6 +16,7 @@ from typing import Final
 from threefold.kernel.errors import TooFewStores, Unavailable
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.format_reader import read_confirmed_format, valid_format
 from threefold.storage.quorum.leader_change import fence
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.object_keys import FORMAT
@@ -61,12 +62,20 @@ async def stores_with_their_data(
 ) -> set[str]:
     """Return the stores that show, ``within`` seconds, that they still have the content named in ``incarnations``.
 
-    Raises Unavailable if one shows that it was emptied, even if it was filled again.
+    Raises Unavailable if one shows that it was emptied, even if it was filled again. So does a reply with another
+    incarnation that further reads do not contradict.
     """
     now = classify_stores(await answers_before_deadline(stores, lambda store: store.read(FORMAT), within))
-    for name in stores:
+    for name, store in stores.items():
         member = now.members.get(name)
-        was_filled_again = member is not None and member.incarnation != incarnations[name]
-        if name in now.uninitialised or was_filled_again:
+        if member is not None and member.incarnation != incarnations[name]:
+            member = valid_format(await read_confirmed_format(store))  # no deadline may hide the first reply
+            if member is None:
+                raise Unavailable(f"it is unknown whether {name} has kept its data during the take-over", hint=_HINT)
+            if member.incarnation != incarnations[name]:  # the earlier id comes from a single reply
+                raise Unavailable(
+                    f"{name} lost its data while the log was taken over, or an earlier reply was damaged", hint=_HINT
+                )
+        if name in now.uninitialised:
             raise Unavailable(f"{name} lost its data while the log was taken over", hint=_HINT)
     return set(now.members)

@@ -13,6 +13,7 @@ from functools import partial
 from threefold.kernel.errors import Damaged
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.claim import highest_claim
+from threefold.storage.quorum.constants import MAX_DAMAGED_READS
 from threefold.storage.quorum.history import earlier_parts, window_of
 from threefold.storage.quorum.list_procedure import listed
 from threefold.storage.quorum.log_parts import part_of
@@ -41,7 +42,6 @@ from threefold.storage.stores.store import Page, Unknown
 
 _SLOT_ZEROS_AT_ONCE = 8
 _PROOF_S = 5.0  # a store that lists an entry beyond the end, and does not deliver it, must not stop a recovery
-_MAX_DAMAGED_READS = 3  # damage in transit does not repeat
 
 
 def read_log(scope: Scope, *, up_to_damage: bool = False, checks_end: bool = False) -> Procedure[LogState | None]:
@@ -166,7 +166,7 @@ def decide_by_reading(scope: Scope, view: SlotView) -> Procedure[None]:
     The result is left in ``view``. If every copy is damaged, the slot stays undecided (`SlotView.is_unrecoverable`).
     """
     damaged_reads = 0
-    while view.entry is None and view.vacant() < scope.decisive and damaged_reads < _MAX_DAMAGED_READS:
+    while view.entry is None and view.vacant() < scope.decisive and damaged_reads < MAX_DAMAGED_READS:
         yield Pause(RETRY_PAUSE_S)
         (again,) = yield from read_slots(scope, view.epoch, [view.slot])
         view.update_from(again)

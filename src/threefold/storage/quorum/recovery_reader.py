@@ -322,7 +322,10 @@ def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> F
             f"wrong key file: its first master key is {keyring.founding}, that of the log is {first.key_id}",
             hint="use the key file that `threefold init` wrote, or the passphrase of this log",
         )
-    return first
+    formats = list(statuses.members.values())
+    sizes = [(each.segment_bytes, each.wal_segment_bytes) for each in formats]
+    most_common = max(sizes, key=sizes.count)  # the object has no checksum, so two stores overrule the third
+    return formats[sizes.index(most_common)]
 
 
 def _too_few_answer(statuses: StoreStatuses, decisive: int) -> Unavailable:

@@ -15,10 +15,7 @@ from dataclasses import dataclass, field
 
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.builder import SettledWal
-from threefold.storage.quorum.constants import QUORUM
-
-# After this many damaged reads the stored copy counts as damaged, and the entry needs the other two stores.
-MAX_DAMAGED_READS = 3
+from threefold.storage.quorum.constants import MAX_DAMAGED_READS, QUORUM
 
 
 @dataclass(slots=True)

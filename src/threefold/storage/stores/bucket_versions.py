@@ -225,6 +225,12 @@ class BucketVersions:
 
         return await self._repeat("s3:GetObjectVersion", request)
 
+    async def confirm(self, version: ObjectVersion, body: bytes) -> None:
+        """Check that a second read of a version gives ``body`` again. Raises RequestFailed."""
+        if await self.read(version) != body:
+            failure = RequestFailure(f"gave different replies for {version.key}")
+            raise RequestFailed(self.name, "s3:GetObjectVersion", failure)
+
     async def is_locked(self, version: ObjectVersion) -> bool:
         """Return whether a retention lock protects this version now."""
         key = self._root + version.key

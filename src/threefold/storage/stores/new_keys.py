@@ -115,6 +115,8 @@ async def _test_reading(store: ObservedStore, client: ObjectStore, folder: str) 
     _require(found)
     known = await store.read(_LOG_IDENTITY)
     if isinstance(known, bytes) and known != found:
+        if (await client.read(_LOG_IDENTITY), await store.read(_LOG_IDENTITY)) != (found, known):
+            raise Unavailable("the replies for the format object differ")  # one was damaged in transit
         raise _other_store(store)
     _require(await client.list(folder))
 

@@ -32,6 +32,7 @@ from threefold.protect.snapshot.needed_log import segments_between
 from threefold.storage.kinds import kind_of
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.format_reader import read_confirmed_format
 from threefold.storage.quorum.history import EarlierPart, Piece
 from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.quorum.objects import Codec
@@ -292,7 +293,7 @@ class Scrub:
         )
         repairer.away.update({name: why for name, why in statuses.silent.items() if name not in self._stores})
         for name in statuses.silent:
-            body = await self._all[name].read(object_keys.FORMAT)
+            body = await read_confirmed_format(self._all[name])
             if isinstance(body, bytes):
                 self._add_format_finding(name, body)
         return repairer

@@ -13,9 +13,11 @@ import pytest
 
 from tests.support.sites.lost_site import sheet_commands
 from tests.support.storage.memory import MemoryStore
+from tests.support.storage.wrong_replies import send_wrong_formats
 from threefold.cli.shared import hidden_objects
 from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores import given as disks
+from threefold.host.init.from_stores import stored_system
 from threefold.host.init.from_stores.given import given_stores
 from threefold.host.init.from_stores.members import members_of, voters_among
 from threefold.host.init.from_stores.rebuilt_folder import draft_of, write_folder
@@ -43,7 +45,7 @@ from threefold.settings.sections.drill_section import DrillPlan
 from threefold.settings.sections.sections import Settings, load, section_of
 from threefold.settings.sections.toml_tables import to_text, with_keys_switched_on
 from threefold.settings.sections.values import warn_of_secret
-from threefold.settings.stored_settings import StoredSettings
+from threefold.settings.stored_settings import StoredSettings, put_settings
 from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.object_keys import FORMAT, announcement_key, epoch_key
@@ -143,6 +145,26 @@ def test_a_store_is_known_by_its_address_or_else_by_its_id() -> None:
         assert [each.name for each in _members(other, "cx") if each.given] == ["c"]
     with pytest.raises(Refused, match="may have been replaced"):
         _members(_reading(ids="z"), "x")
+
+
+@pytest.mark.parametrize(
+    "wrong", [b"invalid", Format(2, "", "S2").encode(), Format(1, "", "x").encode(), Unknown("reset")]
+)
+async def test_a_store_is_read_despite_one_bad_reply_and_is_unknown_after_more(wrong: Any, monkeypatch) -> None:
+    keyring, stores = Keyring(b"k" * 32), {name: MemoryStore(name) for name in ("S1", "S2")}
+    for name, store in stores.items():
+        await store.create(FORMAT, Format(1, "", name).encode())
+    await put_settings(stores, keyring, SystemClock(), _reading().settings)
+    monkeypatch.setattr(stored_system, "_opened", lambda *_: stores)
+    given = given_stores([f"s3://dr/t?endpoint=https://{each}.invalid" for each in "xy"], Dialogue())
+    send_wrong_formats(stores["S2"], [None, wrong])  # the first read only asks whether the object exists
+    reading = await stored_system.read_system(given, "shop", Mock(), SystemClock(), keyring)
+    assert (reading.answering, reading.formats["S2"], reading.warnings) == (("S1", "S2"), Format(1, "", "S2"), ())
+
+    send_wrong_formats(stores["S2"], [None, wrong] * 3)
+    reading = await stored_system.read_system(given, "shop", Mock(), SystemClock(), keyring)
+    assert (reading.answering, list(reading.formats), list(reading.failures)) == (("S1",), ["S1"], ["S2"])
+    assert "what it holds is unknown" in reading.warnings[0]
 
 
 def test_a_completed_replacement_leaves_three_stores() -> None:

@@ -202,6 +202,71 @@ async def test_every_mix_of_markers_and_versions_ends_as_before_the_attack(
     assert system.bucket.versions(system.prefix) == restored
 
 
+@pytest.mark.parametrize("is_hidden", [False, True])
+@pytest.mark.parametrize(
+    ("key", "right", "wrong"),
+    [
+        (object_keys.FORMAT, b"{", b"["),
+        (object_keys.FORMAT, b'"incarnation": "1"', b'"incarnation": "2"'),
+        (object_keys.slot_key(1, 0), b"", b"x"),
+        (object_keys.slot_key(1, 0), bytes.fromhex(KEYRING.key_id)[:2], b"xxx"),  # the key's mark, and more
+        (object_keys.epoch_key(1), b'"a"', b'"b"'),
+    ],
+    ids=["invalid format", "other incarnation", "slot", "unknown master key", "claim"],
+)
+async def test_a_damaged_reply_hides_nothing_and_is_not_written(
+    system: System, monkeypatch: pytest.MonkeyPatch, key: str, right: bytes, wrong: bytes, is_hidden: bool
+) -> None:
+    system.begin()
+    system.put(slot := object_keys.slot_key(1, 0), slot_object(slot))
+    system.put(claim := object_keys.epoch_key(1), json.dumps({"writer": "a"}).encode())
+    before = system.visible()
+    if is_hidden:
+        system.delete(key)
+    elif key == claim:
+        system.put(claim, b"false")  # an untouched claim is not read
+    attacked = system.visible()
+    work = Unhide([system.bucket.config(system.prefix, ADMINISTRATOR)])
+    await work.find()
+    keyring = await work.keyring(lambda: KEYRING)
+    read, replies = bucket_versions.BucketVersions.read, itertools.count()
+
+    async def read_with_damage(bucket: Any, version: Any, **options: Any) -> bytes:
+        body = await read(bucket, version, **options)
+        is_damaged = version.key == key and next(replies) == (key == slot)  # a slot 0 is first read for its header
+        return body.replace(right, wrong, 1) if is_damaged else body
+
+    monkeypatch.setattr(bucket_versions.BucketVersions, "read", read_with_damage)
+    (outcome,) = await work.run(keyring, NoProgress(), dry_run=False)
+    assert "different replies" in outcome.error.message
+    assert system.visible() == attacked
+    assert (await system.unhide()).error is None
+    assert system.visible() == before
+
+
+async def test_a_damaged_reply_for_a_wrapped_key_hides_nothing_under_its_master_key(
+    system: System, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    system.begin()
+    rotated = KEYRING.followed_by(b"n" * 32).activated()
+    system.put(
+        new_key := object_keys.wrapped_key(rotated.key_id), wrap(rotated, Passphrase("a passphrase"), salt=bytes(16))
+    )
+    entry = Codec(rotated, LOG).encode(Header(ObjectKind.SEAL, 1, 0, "0" * 32))
+    system.put(object_keys.slot_key(1, 0), entry.body)
+    before = system.visible()
+    read, replies = bucket_versions.BucketVersions.read, itertools.count()
+
+    async def read_with_damage(bucket: Any, version: Any, **options: Any) -> bytes:
+        body = await read(bucket, version, **options)
+        return b"x" + body[1:] if version.key == new_key and next(replies) == 0 else body
+
+    monkeypatch.setattr(bucket_versions.BucketVersions, "read", read_with_damage)
+    outcome = await system.unhide(Passphrase("a passphrase"))
+    assert system.visible() == before
+    assert "different replies" in outcome.error.message
+
+
 @pytest.mark.slow
 async def test_an_interrupted_run_leaves_no_voting_store_and_no_snapshot_without_its_packs(
     system: System, monkeypatch: pytest.MonkeyPatch

@@ -44,6 +44,7 @@ from threefold.storage.keys.unwrap import unwrap_from_stores
 from threefold.storage.keys.wrapped import valid_wrapped_keys
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import find_announcement
+from threefold.storage.quorum.format_reader import read_format_for_recovery
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.store_status import Format, classify_stores
 from threefold.storage.stores.health import HealthBook
@@ -200,7 +201,11 @@ async def read_system(
     async with AsyncExitStack() as closing:
         opened = _opened([each for each in given if not each.lacks_key], name, closing)
         answers = dict(zip(opened, await asyncio.gather(*map(holds_system, opened.values())), strict=True))
-        stores = {each: opened[each] for each, answer in answers.items() if answer is True}
+        holding = {each: opened[each] for each, answer in answers.items() if answer is True}
+        replies = await asyncio.gather(*map(read_format_for_recovery, holding.values()))
+        bodies = dict(zip(holding, replies, strict=True))
+        answers |= {each: body for each, body in bodies.items() if isinstance(body, Unknown)}
+        stores = {each: store for each, store in holding.items() if answers[each] is True}
         warnings = [_unusable(each, answers.get(each.name), name) for each in given if each.name not in stores]
         if not stores:
             raise Unavailable("; ".join(warnings), hint="run the command again when a store answers")
@@ -215,11 +220,10 @@ async def read_system(
         vault = Vault(stores, keyring, clock)
         sources = {} if newest.settings else await _sources(stores, keyring, clock, warnings)
         settings = newest.settings or StoredSettings(name, await _tables_of_log(vault, sources))
-        bodies = await asyncio.gather(*(store.read(object_keys.FORMAT) for store in stores.values()))
         return StoredSystem(
             keyring,
             settings,
-            classify_stores(dict(zip(stores, bodies, strict=True))).members,
+            classify_stores(bodies).members,
             tuple(stores),
             await _membership(stores, keyring),
             await facts_of_snapshot(vault, settings.superuser),

@@ -28,6 +28,7 @@ from threefold.storage.stores.bucket_versions import BucketVersions, RequestFail
 from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.verification import verify_object
 
+MAY_BE_PLAIN_TEXT: Final = (object_keys.FORMAT, f"{object_keys.EPOCHS}/", f"{object_keys.WRAPPED}/")
 _MAX_BYTES: Final = 2**20
 _MAX_FAILURES_AFTER_SUCCESS: Final = 32  # each takes a third of a second, and an attacker can add any number
 _SINCE_HINT: Final = "add --since with a time after the newer log began, and before the attack"
@@ -110,6 +111,7 @@ async def read_identity(bucket: BucketVersions, since: datetime | None) -> LogId
     found = LogIdentity()
     histories = [await bucket.history(object_keys.FORMAT), *(await bucket.folder(f"{object_keys.WRAPPED}/")).histories]
     async for version, body in _readable(bucket, _small_versions(histories, since)):
+        await bucket.confirm(version, body)  # without a wrapped key, the objects under its master key would seem false
         if version.key == object_keys.FORMAT:
             found.formats += filter(None, [format_in(body)])
         else:

@@ -12,7 +12,7 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import Damaged, ThreefoldError, UnknownMasterKey
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.recover.attack.unhide.authenticity import verify
+from threefold.recover.attack.unhide.authenticity import MAY_BE_PLAIN_TEXT, verify
 from threefold.recover.attack.unhide.version_rules import Authentic, contents
 from threefold.storage.stores.bucket_versions import BucketVersions, RequestFailed
 from threefold.storage.stores.object_version import History, ObjectVersion
@@ -105,7 +105,11 @@ class KeyRepair:
             await self.hide(history)
 
     async def first_authentic(self, versions: Iterable[ObjectVersion]) -> Authentic | None:
-        """Return the first of these versions of one key that passes its verification, or None."""
+        """Return the first of these versions of one key that passes its verification, or None.
+
+        A reply that was damaged in transit must neither hide an intact object, nor become its current version. So each
+        reply that is not authenticated is confirmed by a second read. Raises RequestFailed.
+        """
         unverified = unreadable = ""
         for version in versions:
             if version.size > (_MAX_MANIFEST_BYTES if version.key.startswith(manifest.PREFIX) else _MAX_BYTES):
@@ -117,9 +121,12 @@ class KeyRepair:
                 await asyncio.to_thread(verify, version.key, body, self._keyring)
             except UnknownMasterKey:
                 unverified = version.key
+                await self._bucket.confirm(version, body)
             except (Damaged, RecursionError):
-                continue
+                await self._bucket.confirm(version, body)
             else:
+                if version.key.startswith(MAY_BE_PLAIN_TEXT):
+                    await self._bucket.confirm(version, body)
                 return Authentic(version, body)
         if unverified and self._may_lack_keys and unverified not in self.outcome.unverified:
             self.outcome.unverified.append(unverified)
