@@ -109,6 +109,18 @@ def test_every_example_contains_a_command(everything: Any) -> None:
             assert "threefold " in paragraph, path
 
 
+def test_a_help_page_names_only_options_that_its_command_has(everything: Any) -> None:
+    """Code spans, and sentences with another command, may name any option."""
+    unknown = []
+    for path, command in commands(everything):
+        own = {"--help", *(name for each in command.params for name in (*each.opts, *each.secondary_opts))}
+        texts = filter(None, [command.help, *(getattr(each, "help", None) for each in command.params)])
+        sentences = [each for text in texts for each in re.split(r"\.\s|\n\n", text) if "threefold" not in each]
+        named = re.findall(r"(?<![\w-])--[a-z][\w-]*", re.sub(r"`[^`]*`", "", " ".join(sentences)))
+        unknown += [f"{path} {option}" for option in named if option not in own]
+    assert unknown == []
+
+
 def test_each_verb_has_a_summary_and_each_command_its_work(everything: Any) -> None:
     for name, verb in everything.commands.items():
         assert summary(verb.help or "") != ""

@@ -7,6 +7,7 @@ import typer
 
 from threefold.cli.shared.options import (
     KeyOptions,
+    Verbose,
 )
 
 _SHEET = "From the recovery sheet"
@@ -76,6 +77,7 @@ class DrillRunOptions(KeyOptions, work="run:run"):
             rich_help_panel=_SHEET,
         ),
     ] = False
+    verbose: Verbose = False
 
 
 class ScheduleOptions(KeyOptions, work="run_schedule:schedule"):

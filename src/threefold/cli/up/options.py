@@ -30,7 +30,8 @@ class UpOptions(Options, work="run:up"):
     since the recovery. Otherwise, and for a clone or a replaced primary, --admin asks first or ends with exit code 3.
 
     [bold]After a recovery[/], the protection continues from the stored snapshot, and a new one follows in the
-    background. If none leads to the database, as after --to, `up` waits for one, and says how long that takes.
+    background. If none leads to the database, as after `recover --to`, `up` waits for one, and says how long that
+    takes.
 
     With Patroni or CloudNativePG, --admin only prepares the role. The rest is shown in their terms.
 

@@ -64,7 +64,8 @@ def why_waiting(switch: Switch, agent: SiteAgentStatus | None) -> tuple[str, str
         case _ if agent.role == "switching":
             return f"{site} fences the log", ""
         case _:
-            return f"the agent at {site} has not started the switch yet", "check its log, or cancel with --abandon"
+            hint = "check its log, or cancel with: threefold failover --abandon"
+            return f"the agent at {site} has not started the switch yet", hint
 
 
 def warnings_before(request: SwitchRequest, *, strict: bool) -> Iterator[str]:
