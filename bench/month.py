@@ -95,8 +95,11 @@ async def run_month(
         try:
             await wait_until_ready(lambda: output.is_running, up, "it ran", within=_START_TIMEOUT_S)
             application = asyncio.create_task(_application(dsn, base / "uploads", day_s, commits))
+            # On a busy machine, the start takes several short days. They have no workload, so they do not count.
+            days_of_start = max(int((_CLOCK.now().timestamp() - midnight) // day_s), 0)
             for day in range(days):
-                await _CLOCK.sleep(max(midnight + (day + _SAMPLED_AT) * day_s - _CLOCK.now().timestamp(), 0))
+                sampled_at = midnight + (days_of_start + day + _SAMPLED_AT) * day_s
+                await _CLOCK.sleep(max(sampled_at - _CLOCK.now().timestamp(), 0))
                 if application.done():
                     application.result()
                 samples.append(await take_sample(home, up.pid))

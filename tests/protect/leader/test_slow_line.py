@@ -58,8 +58,10 @@ async def test_a_full_line_is_named_and_causes_no_election_spool_or_reconnection
         line.up.shape(8, **shape)
         await _import(here, 20)
 
-        found = (await _full(here))["line"]
-        assert 20 * MB < found["bytes_to_go"] < 44 * MB  # more than two copies of the leader's buffer
+        await _full(here)
+        # More than two copies of the leader's buffer. The first estimate may assume the compression of earlier WAL.
+        found = await here.status_when(lambda status: status["line"]["bytes_to_go"] > 20 * MB)
+        assert found["line"]["bytes_to_go"] < 44 * MB
         await here.caught_up()
         later = await here.status_when(lambda status: status["protected"] and status["line"]["later_bytes"])
         assert 0.5 * MB < later["line"]["bytes_per_second"] < 1.5 * MB
@@ -123,7 +125,10 @@ async def test_stores_that_die_behind_a_full_line_are_named(line: Line) -> None:
 async def test_a_commit_that_waits_for_its_file_names_the_line(line: Line) -> None:
     async with guarded(max_wait="forever", route=line.through) as system:
         line.up.shape(8)
-        (system.uploads / "scan").write_bytes(os.urandom(15 * MB))
+        # The agent would begin with the part of a file that is written so far, and first report only that size.
+        upload = system.here.home / "scan"
+        upload.write_bytes(os.urandom(15 * MB))
+        upload.rename(system.uploads / "scan")
         commit = asyncio.create_task(system.here.primary.sql("INSERT INTO uploads VALUES ('scan')"))
         assert 10 * MB < (await _full(system.here))["line"]["bytes_to_go"] < 32 * MB
         assert "the line is full" in (await system.alert("fault_began", "protection"))["text"]

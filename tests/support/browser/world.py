@@ -131,7 +131,7 @@ async def browser_user(browser: Browser, origin: str, token: str = "", **options
     """A user with a separate browser context and an authenticator that accepts every request."""
     settings: dict[str, Any] = {"viewport": {"width": 1280, "height": 800}, "reduced_motion": "reduce", **options}
     context = await browser.new_context(base_url=origin, **settings)
-    context.set_default_timeout(15_000)
+    context.set_default_timeout(60_000)  # two cores are shared by many
     page = await context.new_page()
     person = Person(context, page, token)
     page.on("console", lambda message: person.heard(message.type, message.text))

@@ -207,6 +207,7 @@ async def test_a_sign_in_and_a_new_incident_lead_to_the_plan_while_commits_wait(
         await expect_no_internals(world.carla)
         await world.carla.check_layout("sign-in-commits-wait")
         link = ada.get_by_role("link", name="Open the incident on the plan")
+        await expect(link).to_be_visible(timeout=_HANG_MS)  # the page checks again when the leader counts as silent
         await expect(link).to_have_attribute("href", "http://127.0.0.1:8095/open?to=incidents")
         await world.ada.press("Open the incident")
         await expect(ada.get_by_label("What you entered")).to_have_value(re.compile("^Two stores are silent"))
