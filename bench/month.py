@@ -5,6 +5,9 @@ and deletes the oldest one. Its primary reloads its settings once a day. Each sh
 a prune and a new epoch, the first night a drill, and each week a scrub. The retention is one day. At the end, another
 drill recovers what the prunes have left.
 
+A day lasts until its work and its jobs are done, and its prune waits for its snapshot. So a busy machine has longer
+days, but keeps no more objects than a quiet one.
+
 Exits with 1 if a figure grows, or if a job fails.
 """
 
@@ -19,10 +22,9 @@ import signal
 import sys
 import tempfile
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from itertools import count
 from pathlib import Path
 from typing import Final
 
@@ -31,9 +33,10 @@ import psycopg
 from bench import short_days
 from bench.month_figures import Sample, Trend, take_sample, trends
 from threefold.host.init.create import free_ports
+from threefold.host.process_table import JOBS
 from threefold.host.up.supervised_child import Child, start, wait_until_ready
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.process.tasks import cancel_and_wait
+from threefold.kernel.disk.atomic_file import replace_file
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 from threefold.protect.guard.guard_process import stop_guard
@@ -45,9 +48,10 @@ _ROWS: Final = 1000
 _FILES: Final = 20
 _FILE_BYTES: Final = 20_000
 _COMMITS_A_SECOND: Final = 5
-_SAMPLED_AT: Final = 0.95  # the time of day, after the jobs
-_START_TIMEOUT_S: Final = 300
-_JOB_LINE: Final = re.compile(r"(snapshot|prune|scrub|drill): done; next run")
+_TIME_OF_DAY: Final = {"snapshot": 0.0, "drill": 0.1, "prune": 0.45, "scrub": 0.6}
+_SCRUB_DAYS: Final = 7
+_TIMEOUT_S: Final = 300  # of the start, and of a job
+_JOB_LINE: Final = re.compile(r"(snapshot|prune|scrub|drill): (done|not due); next run")
 _CLOCK: Final = SystemClock()
 
 
@@ -63,22 +67,55 @@ class Month:
 
 
 class _Output:
-    """What `up` prints. ``day``: the present one, from 1; 0 before the first midnight."""
+    """What `up` prints. ``day``: the present one, from 1. ``ended``: how often each job has ended without an error."""
 
-    def __init__(self, day: Callable[[], int]) -> None:
+    def __init__(self) -> None:
         self.jobs: dict[str, list[int]] = {}
+        self.ended = Counter[str]()
         self.problems: list[str] = []
         self.bytes = 0
         self.is_running = False
-        self._day = day
+        self.day = 0
 
     def add(self, _process: str, line: str) -> None:
         self.bytes += len(line) + 1
         self.is_running |= "Threefold is running" in line
-        if done := _JOB_LINE.search(line):
-            self.jobs.setdefault(done[1], []).append(self._day())
+        if job := _JOB_LINE.search(line):
+            self.ended[job[1]] += 1
+            if job[2] == "done":
+                self.jobs.setdefault(job[1], []).append(self.day)
         elif "; next attempt " in line or "the next start of" in line:
-            self.problems.append(f"day {self._day()}: {line}")
+            self.problems.append(f"day {self.day}: {line}")
+
+
+@dataclass(frozen=True, slots=True)
+class _Calendar:
+    """Sets the times at which ``up`` runs its jobs, in the ``folder`` that short_days.py reads."""
+
+    folder: Path
+    day_s: float
+    up: Child
+    output: _Output
+
+    async def run_jobs(self, day: int) -> None:
+        """Return when the jobs of a day that begins now have ended."""
+        midnight = _CLOCK.now().timestamp()
+        orders = [("snapshot", "prune"), ("drill",), ("scrub",) if day % _SCRUB_DAYS == 0 else ()]
+        await asyncio.gather(*(self._run_in_order(names, midnight) for names in orders))
+
+    async def _run_in_order(self, names: Sequence[str], midnight: float) -> None:
+        for name in names:
+            await self._run(name, midnight + _TIME_OF_DAY[name] * self.day_s)
+
+    async def _run(self, name: str, due: float) -> None:
+        output = self.output
+        runs, problems = output.ended[name], len(output.problems)
+
+        def has_ended() -> bool:
+            return output.ended[name] > runs or len(output.problems) > problems
+
+        replace_file(self.folder / JOBS[name].verb, str(due), mode=None, durable=False)
+        await wait_until_ready(has_ended, self.up, f"the end of its {name}", within=self.day_s + _TIMEOUT_S)
 
 
 async def run_month(
@@ -87,29 +124,28 @@ async def run_month(
     """``base``: an empty folder that PostgreSQL's user can enter. ``ports``: the first of so many free ports."""
     async with _primary(base, ports(1)) as dsn:
         home = await _init(base, dsn, day_s, ports)
-        midnight = _CLOCK.now().timestamp() + min(day_s, 30)
-        environment = {"PYTHONPATH": str(base / "site"), short_days.VARIABLE: f"{midnight} {day_s}"}
-        output = _Output(lambda: int((_CLOCK.now().timestamp() - midnight) // day_s) + 1)
+        environment = {
+            "PYTHONPATH": str(base / "site"),
+            short_days.DAY_VARIABLE: str(day_s),
+            short_days.CALENDAR_VARIABLE: str(base / "calendar"),
+        }
+        output, samples = _Output(), list[Sample]()
         up = await _threefold(["up", str(home.folder), "--admin", "postgres", "--verbose"], output.add, environment)
-        samples, commits = list[Sample](), Counter[str]()
+        calendar = _Calendar(base / "calendar", day_s, up, output)
+        a_day = int(day_s * _COMMITS_A_SECOND)
         try:
-            await wait_until_ready(lambda: output.is_running, up, "it ran", within=_START_TIMEOUT_S)
-            application = asyncio.create_task(_application(dsn, base / "uploads", day_s, commits))
-            # On a busy machine, the start takes several short days. They have no workload, so they do not count.
-            days_of_start = max(int((_CLOCK.now().timestamp() - midnight) // day_s), 0)
-            for day in range(days):
-                sampled_at = midnight + (days_of_start + day + _SAMPLED_AT) * day_s
-                await _CLOCK.sleep(max(sampled_at - _CLOCK.now().timestamp(), 0))
-                if application.done():
-                    application.result()
+            await wait_until_ready(lambda: output.is_running, up, "it ran", within=_TIMEOUT_S)
+            for day in range(1, days + 1):
+                output.day = day
+                commits = range((day - 1) * a_day, day * a_day)
+                await asyncio.gather(_work(dsn, base / "uploads", commits), calendar.run_jobs(day))
                 samples.append(await take_sample(home, up.pid))
-                on_sample(day + 1, samples[-1])
-            await cancel_and_wait(application)
+                on_sample(day, samples[-1])
             await _command("drill", "run", "--config", str(home.config))
         finally:
             await up.stop(within=60, number=signal.SIGINT)
             await asyncio.to_thread(stop_guard, home.settings)  # it outlives `up`
-    return Month(trends(samples), output.jobs, output.problems, commits.total(), output.bytes)
+    return Month(trends(samples), output.jobs, output.problems, days * a_day, output.bytes)
 
 
 @asynccontextmanager
@@ -129,7 +165,7 @@ async def _primary(base: Path, port: int) -> AsyncIterator[str]:
 
 
 async def _init(base: Path, dsn: str, day_s: float, ports: Callable[[int], int]) -> Home:
-    for name in ("site", "uploads"):
+    for name in ("site", "uploads", "calendar"):
         (base / name).mkdir()
     shutil.copy(short_days.__file__, base / "site/sitecustomize.py")
     for number in range(_FILES):
@@ -161,19 +197,17 @@ def _upload(folder: Path, number: int) -> None:
     (folder / f"file-{number - _FILES}").unlink(missing_ok=True)
 
 
-async def _application(dsn: str, uploads: Path, day_s: float, commits: Counter[str]) -> None:
-    """Runs until cancelled. The database and the folder keep their sizes, so all growth is Threefold's."""
-    reloaded_at = _CLOCK.monotonic()
+async def _work(dsn: str, uploads: Path, commits: range) -> None:
+    """Do the application's work of one day. The database and the folder keep their sizes: all growth is Threefold's."""
+    due = _CLOCK.monotonic()
     async with await psycopg.AsyncConnection.connect(dsn, password=_PASSWORD, autocommit=True) as session:
-        for number in count():
+        await session.execute("SELECT pg_reload_conf()")
+        for number in commits:
             if number % _COMMITS_A_SECOND == 0:
                 _upload(uploads, _FILES + number // _COMMITS_A_SECOND)
             await session.execute("UPDATE notes SET text = md5(text) WHERE id = %s", [number % _ROWS + 1])
-            commits["update"] += 1
-            if _CLOCK.monotonic() - reloaded_at > day_s:
-                reloaded_at += day_s
-                await session.execute("SELECT pg_reload_conf()")
-            await _CLOCK.sleep(1 / _COMMITS_A_SECOND)
+            due += 1 / _COMMITS_A_SECOND
+            await _CLOCK.sleep(max(due - _CLOCK.monotonic(), 0))
 
 
 def _show_day(day: int, sample: Sample) -> None:

@@ -9,28 +9,35 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Sequence
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 from typing import Any, Final
 
-VARIABLE: Final = "BENCH_DAYS"  # "START LENGTH": the first midnight as a Unix time, and the seconds of a day
-_TIME_OF_DAY: Final = {"snapshot": 0.0, "drill run": 0.1, "prune": 0.45, "store scrub": 0.6}
-_SCRUB_DAYS: Final = 7
+DAY_VARIABLE: Final = "BENCH_DAY_S"  # the seconds of a day
+CALENDAR_VARIABLE: Final = "BENCH_CALENDAR"  # a folder with a file for each job's verb, which has its Unix time
+_CALENDAR_POLL_S: Final = 0.2
 _FORK_BYTES: Final = 16 << 20  # prune always keeps 1 GiB of log, which is more than the light load writes in a run
 
+_taken: Final[dict[str, datetime]] = {}
 
-def _days() -> tuple[float, float]:
-    start, length = map(float, os.environ[VARIABLE].split())
-    return start, length
+
+def _day_s() -> float:
+    return float(os.environ[DAY_VARIABLE])
 
 
 def _next_after(job: Any, moment: datetime, _system: str) -> datetime:
-    start, day_s = _days()
-    period_s = day_s * (_SCRUB_DAYS if job.monthly else 1)
-    first = start + period_s - day_s + _TIME_OF_DAY[job.verb] * day_s
-    periods = max((moment.timestamp() - first) // period_s + 1, 0)
-    return datetime.fromtimestamp(first + periods * period_s, UTC)
+    """Return the job's time in the calendar, or a distant one once the schedule has taken that and it has passed."""
+    distant = moment + timedelta(days=1)
+    try:
+        with open(f"{os.environ[CALENDAR_VARIABLE]}/{job.verb}") as file:  # noqa: PTH123 - pathlib would add memory
+            due = datetime.fromtimestamp(float(file.read()), UTC)
+    except FileNotFoundError:
+        return distant
+    if _taken.get(job.verb) == due <= moment:
+        return distant
+    _taken[job.verb] = due
+    return due
 
 
 def _replace(owner: object, name: str, value: object) -> None:
@@ -43,12 +50,13 @@ def _shorten_margin(module: ModuleType) -> None:
 
     Prune keeps the versions of files that much longer, which would delay their levelling off by several short days.
     """
-    _replace(module, "SHORTLY_US", min(module.SHORTLY_US, int(_days()[1] / 2 * 10**6)))
+    _replace(module, "SHORTLY_US", min(module.SHORTLY_US, int(_day_s() / 2 * 10**6)))
 
 
 _CHANGES: Final[dict[str, Callable[[ModuleType], None]]] = {
     "threefold.host.process_table": lambda module: _replace(module.RegularJob, "next_after", _next_after),
-    "threefold.protect.leader.epoch_leader": lambda module: _replace(module, "_MAX_EPOCH_S", _days()[1]),
+    "threefold.host.up.job_schedule": lambda module: _replace(module, "_MAX_SLEEP_S", _CALENDAR_POLL_S),
+    "threefold.protect.leader.epoch_leader": lambda module: _replace(module, "_MAX_EPOCH_S", _day_s()),
     "threefold.upkeep.prune.reachability": lambda module: _replace(module, "FORK_BYTES", _FORK_BYTES),
     "threefold.storage.files.choice": _shorten_margin,
 }
