@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from itertools import product
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -65,7 +66,8 @@ async def test_a_recovery_advances_only_the_copied_sequences(major: int, change)
 
 
 @pytest.mark.parametrize(("major", "restartpoint"), [(15, False), (18, False), (18, True)])
-async def test_a_promotion_advances_only_the_copied_sequences(major: int, restartpoint: bool) -> None:
+async def test_a_promotion_advances_only_the_copied_sequences(major: int, restartpoint: bool, monkeypatch) -> None:
+    monkeypatch.setattr(machine_fit.IndexRebuild, "run", Mock(side_effect=AssertionError("no index is in doubt")))
     async with site(major) as here, running_standby(here) as standby:
         await here.protect()
         await _create_shop(here.primary)

@@ -448,3 +448,9 @@ def test_a_removed_monitor_disappears_from_the_evidence() -> None:
     stage = Stage()
     verdict = stage.play(BEFORE, Sight(620, WELL, {"third": WELL}))
     assert not any("beside" in line for line in verdict.evidence)
+
+
+def test_a_promotion_explains_a_closed_port_but_no_silent_site() -> None:
+    closed, silent = (Stage().play(BEFORE, sight) for sight in (all_observe(40, GONE), site_dark(40)))
+    assert (closed.give_up, closed.during_promotion().give_up) == (True, False)
+    assert silent.during_promotion().give_up

@@ -36,6 +36,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres import hosts
 from threefold.protect.primary.cluster_manager import Manager, recorded_manager
+from threefold.protect.sites.switch_steps import Active, StepKind
 from threefold.storage.quorum.declarations import list_declarations
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.stores.store import ObjectStore
@@ -128,6 +129,14 @@ async def _cluster_for(cluster: ClusterWatch, verdict: Diagnosis) -> ClusterSeen
     return await cluster.seen(verdict.lasted_s) if verdict.give_up else None
 
 
+def _is_promoting(active: Active) -> bool:
+    return active.step == StepKind.PROMOTING.value
+
+
+def _is_same_period(one: Active, other: Active) -> bool:
+    return one.site == other.site and _is_promoting(one) == _is_promoting(other)
+
+
 class SiteEvaluator:
     """The agent's loop that keeps the diagnosis, the policy's advice and the system's state current."""
 
@@ -145,8 +154,9 @@ class SiteEvaluator:
     async def run(self) -> None:
         """Diagnose the active site five times a second, and order a switch if the policy advises one.
 
-        Runs until it is cancelled. Each period in which another site is active gets its own `SiteDiagnoser`. While this
-        site is active, nothing is diagnosed.
+        Runs until it is cancelled. Each period in which another site is active gets its own `SiteDiagnoser`, and so
+        does its promotion, whose refused connections must not count later. While this site is active, nothing is
+        diagnosed.
         """
         while True:
             active = self._journal.active
@@ -161,11 +171,11 @@ class SiteEvaluator:
                 SiteDiagnoser(deps.watch, watched=active.site, timeouts=deps.timeouts) as judge,
                 aclosing(cluster),
             ):
-                while self._journal.active is None or self._journal.active.site == active.site:
+                while self._journal.active is None or _is_same_period(self._journal.active, active):
                     position = self._deps.standby_manager.position
                     if position is not None and position.received is not None and position.streaming:
                         judge.stream(position.received)
-                    self.verdict = judge.verdict()
+                    self.verdict = judge.verdict().during_promotion() if _is_promoting(active) else judge.verdict()
                     seen = await _cluster_for(cluster, self.verdict)
                     self._advise(await self._hold_for(self.verdict), seen)
                     if self.advice.action is AdvisedAction.ORDER:

@@ -53,10 +53,17 @@ REBUILDS: Final = "queries on the standby can miss rows, and a switch takes long
 
 
 async def sequences_need_repair(runner: StandbyRunner) -> bool:
-    """Decide whether a promotion of the running standby may now leave a sequence wrong.
+    """Decide whether a promotion of the running standby may now leave a sequence wrong, or if that is unknown."""
+    try:
+        return await _has_doubtful_sequence(runner)
+    except (ThreefoldError, OSError):
+        return True
 
-    A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence. Raises
-    ThreefoldError or OSError if the answer is unknown.
+
+async def _has_doubtful_sequence(runner: StandbyRunner) -> bool:
+    """A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence.
+
+    Until then, a sequence that was in use during the snapshot looks like a copied one.
     """
     unwritten = await asyncio.to_thread(_unwritten_files, runner.data_dir)
     if unwritten is None:
@@ -195,11 +202,9 @@ class MachineFit:
                 )
 
     async def needs_inspection(self, runner: StandbyRunner) -> bool:
-        """Decide whether the promotion has to check the indexes or repair sequences. True also if that is unknown."""
+        """Decide whether the promotion has to check the indexes. True also if that is unknown."""
         try:
             await self.assess(runner)
-            if await sequences_need_repair(runner):
-                return True
         except (ThreefoldError, OSError):
             return True
         if runner.runs_other_programs():  # `promote` restarts the server, with the programs that were compared
@@ -211,9 +216,10 @@ class MachineFit:
         """Tell whether a promotion with a check of the indexes has begun and not ended, and has to be continued."""
         return is_reserved(self._data_dir)
 
-    async def promote(self, runner: StandbyRunner) -> list[str]:
+    async def promote(self, runner: StandbyRunner, *, inspect: bool = True) -> list[str]:
         """Promote the standby where no client reaches it, rebuild its indexes for this machine, and start it.
 
+        Without ``inspect``, only its sequences are repaired, so that it admits clients again much sooner.
         Returns sentences that say what was rebuilt, and what is still wrong. Another call continues after a crash.
         Raises NotOpened, if rows contradict this machine's sort order, until the administrator allows these faults.
         """
@@ -233,7 +239,8 @@ class MachineFit:
                     await server.promote(timeout=math.inf)
             failures = await repair_sequences(server)
             try:
-                await indexes.run(server)
+                if inspect:
+                    await indexes.run(server)
             except NotOpened as error:
                 self._refusal = error
                 raise

@@ -12,7 +12,7 @@ from typing import Final
 
 from threefold.features.standby.differences import differences
 from threefold.features.standby.log_feeder import LogFeeder, pg_wal_of, put_histories, taken_timelines
-from threefold.features.standby.machine_fit import REBUILDS
+from threefold.features.standby.machine_fit import REBUILDS, sequences_need_repair
 from threefold.features.standby.position import StandbyPosition
 from threefold.features.standby.settings_follower import SettingsFollower
 from threefold.features.standby.standby_restore import CopyDeps
@@ -134,8 +134,9 @@ class StandbyPromotion:
                 "SELECT coalesce(pg_last_xact_replay_timestamp()::text, '')"
             )
             machine.reached(max(self._replayed_timeline, position.timeline))
-            if await machine.needs_inspection(self._runner):
-                rebuilt = await machine.promote(self._runner)
+            inspect = await machine.needs_inspection(self._runner)
+            if inspect or await sequences_need_repair(self._runner):
+                rebuilt = await machine.promote(self._runner, inspect=inspect)
             else:
                 await server.promote()
             while not (position := await self._runner.position()).primary:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
 
 
@@ -35,3 +35,13 @@ class Diagnosis:
     give_up: bool = False
     lasted_s: float = 0.0  # in awake time
     silent_s: float = 0.0  # since any monitor saw PostgreSQL alive
+    is_refused: bool = False  # the host answers, and nothing listens at PostgreSQL's port
+
+    def during_promotion(self) -> Diagnosis:
+        """Return this diagnosis for a site that is being promoted, and may check its indexes without admitting clients.
+
+        A closed port is then no failure. If the promotion has died, the status shows that the switch is not complete.
+        """
+        if not self.is_refused:
+            return self
+        return replace(self, give_up=False, sentence=f"{self.sentence}; its promotion has not ended")

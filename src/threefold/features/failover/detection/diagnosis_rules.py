@@ -42,6 +42,7 @@ DISK_FULL_BYTES: Final = 32 * 2**20
 STALL_MARGIN_S: Final = 2.0
 # The local report is made several times a second; an older one counts as missing.
 _OWN_REPORT_MAX_AGE_S: Final = 3.0
+REFUSED: Final = "gone"  # the theme of a host that refuses connections
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,7 +194,7 @@ def _postgres_not_running(observation: Observation, timeouts: FailoverTimeouts) 
     reachable = any(view.seen.process is ProbeResult.OK for view in observation.others)
     return RuleResult(
         DiagnosisKind.SERVICE_DISRUPTION,
-        "gone",
+        REFUSED,
         sentence,
         lasted_s=refused.refused_s,
         give_up=refused.refused_s >= timeouts.process_gone_s and not reachable,
