@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.ports import free_port
-from threefold.host.init.create import create_home, ports_with
+from threefold.host.init.create import create_home, free_ports, ports_with
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
@@ -32,6 +32,17 @@ def test_the_other_ports_follow_the_crms_and_skip_used_ones(tmp_path: Path) -> N
     assert home.settings.crm is not None
     assert home.settings.crm.public_url == f"http://localhost:{crm}"
     assert home.primary_port == ports.primary
+
+
+def test_a_random_port_waits_for_its_server() -> None:
+    ports = free_ports(50)
+    for _ in range(5000):
+        with socket.socket() as other:
+            other.bind(("127.0.0.1", 0))
+            assert other.getsockname()[1] not in ports
+    assert len(set(ports)) == 50
+    for port in ports:
+        socket.create_server(("127.0.0.1", port)).close()
 
 
 def test_only_the_crm_gets_a_port_below_1024() -> None:

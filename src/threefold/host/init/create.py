@@ -335,14 +335,17 @@ def random_ports() -> Ports:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that no program listens on now."""
-    sockets = [socket.socket() for _ in range(count)]
-    for each in sockets:
-        each.bind(("127.0.0.1", 0))
-    ports = [int(each.getsockname()[1]) for each in sockets]
-    for each in sockets:
-        each.close()
-    return ports
+    """Ports that no program listens on now, and that the kernel gives to no other socket for a minute.
+
+    A closed connection holds each port that long (TIME_WAIT). A server can still bind to it, with SO_REUSEADDR.
+    """
+    return [_reserved_port() for _ in range(count)]
+
+
+def _reserved_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()):
+        server.accept()[0].close()  # the side that closes first keeps the state
+        return int(server.getsockname()[1])
 
 
 def _free_from(port: int) -> int:
