@@ -235,7 +235,7 @@ class IncidentDay:
 
     async def drill(self) -> None:
         stack, narrator = self.demo.stack, self.demo.narrator
-        narrator.doing("threefold drill run")
+        narrator.doing("running the drill")
         result = await stack.run("drill run")
         key = self.demo.home.folder / "drills.pem"
         key.write_text((await stack.run("drill public-key"))["keys"][0]["public_key"])

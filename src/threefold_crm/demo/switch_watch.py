@@ -141,7 +141,7 @@ async def fail_back(demo: TwoSites) -> None:
     one, _ = demo.sites
     began = demo.clock.monotonic()
     measured = demo.outcome.failback
-    demo.narrator.doing("threefold failback")
+    demo.narrator.doing(f"switching back to {one}")
     await together(demo.stack.run("failback"), follow_switch(demo, began, measured, number=2))
     await until_all_filed(demo, began, measured)
     demo.gone.discard(PRIMARY)

@@ -69,6 +69,7 @@ as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
         ("threefold files list 'a: ls -l -c'", "sudo threefold files list 'a: ls -l -c' --config F"),
         ("threefold files list a/Inc. --deleted", "sudo threefold files list --config F a/Inc. --deleted"),
         ("it's late: threefold check; it's", "it's late: sudo threefold check --config F; it's"),
+        ("threefold files list ...", "sudo threefold files list ... --config F"),
         ("see journalctl -u x", "see sudo journalctl -u x"),
         ("chown a: /x && chmod o+x /y", "sudo chown a: /x && sudo chmod o+x /y"),
         ("apt-get install a && echo b >> /etc/c", "sudo apt-get install a && echo b | sudo tee -a /etc/c"),

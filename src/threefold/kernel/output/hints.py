@@ -32,7 +32,7 @@ _TAKES_SYSTEM: Final = "service (?:install|restart|uninstall)"
 _TAKES_NEITHER: Final = "demo|init|(?:service|alerts|storage) [a-z][a-z-]+"
 _SELECTS_SETTINGS: Final = frozenset({"--config", "-c", "--system", "--all", "--from-stores", "--help"})
 
-_WORD: Final = r"""(?:'[^'\n]*'|"[^"\n]*"|[^\s`'"();,.:#&|\[]|[,.:](?=[^\s)\[]))+"""
+_WORD: Final = r"""(?:\.\.\.|'[^'\n]*'|"[^"\n]*"|[^\s`'"();,.:#&|\[]|[,.:](?=[^\s)\[]))+"""
 _QUOTED: Final = r"""(?<![^\s=(])(?:'[^'\n]*'|"[^"\n]*")+"""
 _COMMAND: Final = (
     rf"(?<![\w/.-])threefold (?P<verb>{_TAKES_SETTINGS}|{_TAKES_FOLDER}|{_TAKES_SYSTEM}|{_TAKES_NEITHER})(?![\w-])"
