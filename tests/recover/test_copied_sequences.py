@@ -88,6 +88,33 @@ async def test_a_promotion_advances_only_the_copied_sequences(major: int, restar
         await _check(cluster_of(standby), "branch")
 
 
+@pytest.mark.parametrize("major", [18, 15])
+async def test_a_sequence_that_was_in_use_during_the_snapshot_needs_no_repair(major: int) -> None:
+    async with site(major) as here, running_standby(here) as standby:
+        await here.protect()
+        await here.primary.sql("CREATE SEQUENCE invoice")
+        ((file,),) = await here.primary.sql("SELECT pg_relation_filepath('invoice')")
+        await here.done("snapshot")
+        # Several records, because one that crosses a page of the WAL proves nothing.
+        pages = []
+        for _ in range(2):
+            await here.primary.sql("SELECT nextval('invoice'); CHECKPOINT")
+            pages.append((here.primary.server.data_dir / file).read_bytes())
+        await standby.prepare()
+        await standby.runner.start(here.primary.dsn())
+        await wait_for_replay(standby, await flushed_lsn(here))
+        doubts = []
+        for page in pages:  # as if the snapshot had copied the file at that moment
+            (standby.data_dir / file).write_bytes(page)
+            doubts.append(await machine_fit.sequences_need_repair(standby.runner))
+        assert not all(doubts)
+
+        await here.primary.sql("ALTER SEQUENCE invoice START WITH 5; CHECKPOINT")
+        await wait_for_replay(standby, await flushed_lsn(here))
+        await cluster_of(standby).sql("CHECKPOINT")
+        assert await machine_fit.sequences_need_repair(standby.runner)
+
+
 @pytest.mark.parametrize(("server", "start"), [("primary", "1/A000028"), ("standby", "0/0")])
 def test_all_pages_of_a_backup_from_a_standby_count_as_replayed(tmp_path, server: str, start: str) -> None:
     label = tmp_path / "backup_label"

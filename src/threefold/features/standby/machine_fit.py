@@ -61,10 +61,7 @@ async def sequences_need_repair(runner: StandbyRunner) -> bool:
 
 
 async def _has_doubtful_sequence(runner: StandbyRunner) -> bool:
-    """A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence.
-
-    Until then, a sequence that was in use during the snapshot looks like a copied one.
-    """
+    """A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence."""
     unwritten = await asyncio.to_thread(_unwritten_files, runner.data_dir)
     if unwritten is None:
         return True
@@ -89,7 +86,7 @@ def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
         return None
     since, unwritten = _replay_start(data_dir), defaultdict[int, set[int]](set)
     for page in copied_sequences.single_pages(data_dir):
-        if page.may_be_behind(since):
+        if page.may_be_behind(since) and not copied_sequences.is_from_nextval(page, data_dir / "pg_wal"):
             return None
         if page.is_unwritten:
             unwritten[page.database].add(page.file_number)

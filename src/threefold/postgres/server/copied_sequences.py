@@ -29,12 +29,16 @@ from threefold.postgres.collations import PREPARE
 from threefold.postgres.server.process import Server
 from threefold.postgres.server.single_user import SingleUser
 from threefold.postgres.server.unlogged_sequences import SEQUENCE_MAGIC, ZEROS, first_page
-from threefold.postgres.wal.layout import PAGE_BYTES
+from threefold.postgres.wal.layout import PAGE_BYTES, check_segment_size, segment_name
 
 MANUAL_REPAIR: Final = 'see "Sequences of a copied database" in docs/reference/postgresql.md'
-# A sequence's row whose count is not 0, in a page or a WAL record (fill_seq_fork_with_data in sequence.c). The header
-# has the frozen xmin, the address (0,1), three columns, flags and its length. last_value and log_cnt follow.
-ROW_WITH_COUNT: Final = re.compile(b"\x02" + bytes(15) + rb"\x01\0\x03\0..\x18..{8}(?!\0{8}).{8}", re.DOTALL)
+# A sequence's row, in a page or a WAL record (fill_seq_fork_with_data in sequence.c). The header has the frozen xmin,
+# the address (0,1), three columns, flags and its length. last_value and log_cnt follow.
+_ROW_TO_COUNT: Final = b"\x02" + bytes(15) + rb"\x01\0\x03\0..\x18..{8}"
+ROW_WITH_COUNT: Final = re.compile(_ROW_TO_COUNT + rb"(?!\0{8}).{8}", re.DOTALL)
+# The end of nextval's record: a row with a count of 0, then is_called, and padding to a multiple of 8 bytes.
+_END_OF_NEXTVAL: Final = re.compile(_ROW_TO_COUNT + rb"\0{8}\x01\0{0,7}\Z", re.DOTALL)
+_END_OF_NEXTVAL_BYTES: Final = 48
 
 _DATABASE_FOLDERS: Final = ("base/[0-9]*", "pg_tblspc/*/PG_*/[0-9]*")
 _FIRST_USER_OID: Final = 16384
@@ -66,12 +70,31 @@ class SinglePage:
         """Return whether the content is still only in the buffers of the running server."""
         return self.content == ZEROS
 
-    def may_be_behind(self, since: int) -> bool:
-        """Return whether this is a copied sequence that a replay from the position ``since`` has written."""
-        if not (self.content.endswith(SEQUENCE_MAGIC) and ROW_WITH_COUNT.search(self.content)):
-            return False
+    @property
+    def lsn(self) -> int:
+        """Return the end of the WAL record that has last changed the page."""
         high, low = _PAGE_LSN.unpack_from(self.content)
-        return bool((high << 32 | low) > since)
+        return int(high << 32 | low)
+
+    def may_be_behind(self, since: int) -> bool:
+        """Return whether this may be a copied sequence that a replay from the position ``since`` has written."""
+        return bool(self.content.endswith(SEQUENCE_MAGIC) and ROW_WITH_COUNT.search(self.content) and self.lsn > since)
+
+
+def is_from_nextval(page: SinglePage, pg_wal: Path) -> bool:
+    """Return whether the WAL shows that nextval has last changed the page, which therefore is no copy.
+
+    A backup has such a page, with a count, if the sequence was in use during its checkpoint. A running standby has
+    replayed the record, but the file stays as it is until the next restartpoint. Raises OSError or BadInput.
+    """
+    ends = []
+    for path in pg_wal.glob("[0-9A-F]" * 24):  # of any timeline
+        size = check_segment_size(path.stat().st_size)
+        number, offset = divmod(page.lsn - _END_OF_NEXTVAL_BYTES, size)
+        if path.name[8:] == segment_name(0, number, size)[8:]:
+            with path.open("rb") as file:
+                ends.append(os.pread(file.fileno(), _END_OF_NEXTVAL_BYTES, offset))
+    return bool(ends) and all(map(_END_OF_NEXTVAL.search, ends))
 
 
 def replay_start(data_dir: Path) -> Lsn:
