@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import math
 import os
 import re
 import shutil
@@ -50,7 +51,7 @@ _FILE_BYTES: Final = 20_000
 _COMMITS_A_SECOND: Final = 5
 _TIME_OF_DAY: Final = {"snapshot": 0.0, "drill": 0.1, "prune": 0.45, "scrub": 0.6}
 _SCRUB_DAYS: Final = 7
-_TIMEOUT_S: Final = 300  # of the start, and of a job
+_TIMEOUT_S: Final = 300  # for the start, and for the delay of a day
 _JOB_LINE: Final = re.compile(r"(snapshot|prune|scrub|drill): (done|not due); next run")
 _CLOCK: Final = SystemClock()
 
@@ -97,13 +98,9 @@ class _Calendar:
     up: Child
     output: _Output
 
-    async def run_jobs(self, day: int) -> None:
-        """Return when the jobs of a day that begins now have ended."""
+    async def run_in_order(self, names: Sequence[str]) -> None:
+        """Run these jobs in a day that begins now. Each waits for its time, and for the end of the one before."""
         midnight = _CLOCK.now().timestamp()
-        orders = [("snapshot", "prune"), ("drill",), ("scrub",) if day % _SCRUB_DAYS == 0 else ()]
-        await asyncio.gather(*(self._run_in_order(names, midnight) for names in orders))
-
-    async def _run_in_order(self, names: Sequence[str], midnight: float) -> None:
         for name in names:
             await self._run(name, midnight + _TIME_OF_DAY[name] * self.day_s)
 
@@ -115,7 +112,12 @@ class _Calendar:
             return output.ended[name] > runs or len(output.problems) > problems
 
         replace_file(self.folder / JOBS[name].verb, str(due), mode=None, durable=False)
-        await wait_until_ready(has_ended, self.up, f"the end of its {name}", within=self.day_s + _TIMEOUT_S)
+        await wait_until_ready(has_ended, self.up, f"the end of its {name}", within=math.inf)
+
+
+def _jobs_of(day: int) -> list[tuple[str, ...]]:
+    daily: list[tuple[str, ...]] = [("snapshot", "prune"), ("drill",)]
+    return [*daily, ("scrub",)] if day % _SCRUB_DAYS == 0 else daily
 
 
 async def run_month(
@@ -138,7 +140,10 @@ async def run_month(
             for day in range(1, days + 1):
                 output.day = day
                 commits = range((day - 1) * a_day, day * a_day)
-                await asyncio.gather(_work(dsn, base / "uploads", commits), calendar.run_jobs(day))
+                async with asyncio.timeout(day_s + _TIMEOUT_S), asyncio.TaskGroup() as tasks:
+                    tasks.create_task(_work(dsn, base / "uploads", commits))
+                    for names in _jobs_of(day):
+                        tasks.create_task(calendar.run_in_order(names))
                 samples.append(await take_sample(home, up.pid))
                 on_sample(day, samples[-1])
             await _command("drill", "run", "--config", str(home.config))

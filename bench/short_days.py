@@ -27,7 +27,7 @@ def _day_s() -> float:
 
 
 def _next_after(job: Any, moment: datetime, _system: str) -> datetime:
-    """Return the job's time in the calendar, or a distant one once the schedule has taken that and it has passed."""
+    """Return the job's time in the calendar. Each time is used once; then the job waits for a new one."""
     distant = moment + timedelta(days=1)
     try:
         with open(f"{os.environ[CALENDAR_VARIABLE]}/{job.verb}") as file:  # noqa: PTH123 - pathlib would add memory
