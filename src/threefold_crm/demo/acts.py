@@ -350,7 +350,7 @@ async def play(folder: Path, narrator: Narrator, clock: Clock, *, seed: int, kee
             await suspend_store(world, watch)
             mistake = await delete_all_contacts(world)
             destroyed_at = await destroy_site(world, watch)
-            (port,) = free_ports(1)  # only now: another program can take a port that waits for its server
+            (port,) = free_ports(1)  # only now, because a port is kept free for just a minute
             await recover_latest(world, destroyed_at, port)
             await open_crm(world, destroyed_at, port)
             await recover_contacts(world, mistake, *free_ports(1))

@@ -450,7 +450,16 @@ def test_a_removed_monitor_disappears_from_the_evidence() -> None:
     assert not any("beside" in line for line in verdict.evidence)
 
 
-def test_a_promotion_explains_a_closed_port_but_no_silent_site() -> None:
-    closed, silent = (Stage().play(BEFORE, sight) for sight in (all_observe(40, GONE), site_dark(40)))
-    assert (closed.give_up, closed.during_promotion().give_up) == (True, False)
-    assert silent.during_promotion().give_up
+@pytest.mark.parametrize(
+    ("sights", "give_up"),
+    [
+        ((all_observe(40, GONE),), False),
+        ((all_observe(40, GONE), all_observe(0.6, STARTING)), False),
+        ((site_dark(40),), True),
+        ((all_observe(40, GONE), site_dark(40)), True),
+    ],
+)
+def test_a_site_that_is_being_promoted_is_given_up_only_with_its_host(sights, give_up: bool) -> None:
+    verdict = Stage().play(BEFORE, *sights)
+    assert verdict.give_up
+    assert verdict.during_promotion().give_up == give_up

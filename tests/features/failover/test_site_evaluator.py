@@ -44,7 +44,7 @@ def test_no_switch_is_ordered_to_a_lesser_build_until_a_person_allows_it(tmp_pat
 
 
 async def test_refused_connections_count_only_from_the_end_of_a_promotion(tmp_path, monkeypatch):
-    refused = Diagnosis(DiagnosisKind.SERVICE_DISRUPTION, "is not running", (), 0.0, give_up=True, is_refused=True)
+    refused = Diagnosis(DiagnosisKind.SERVICE_DISRUPTION, "is not running", (), 0.0, give_up=True, host_answers=True)
     diagnoser = MagicMock()
     verdict = diagnoser.return_value.__aenter__.return_value.verdict = MagicMock(return_value=refused)
     monkeypatch.setattr(site_evaluator, "SiteDiagnoser", diagnoser)

@@ -154,8 +154,8 @@ class SiteEvaluator:
     async def run(self) -> None:
         """Diagnose the active site five times a second, and order a switch if the policy advises one.
 
-        Runs until it is cancelled. Each period in which another site is active gets its own `SiteDiagnoser`, and so
-        does its promotion, whose refused connections must not count later. While this site is active, nothing is
+        Runs until it is cancelled. Each period in which another site is active gets its own `SiteDiagnoser`. A new one
+        also starts when a promotion ends, so that earlier refusals do not count. While this site is active, nothing is
         diagnosed.
         """
         while True:

@@ -53,7 +53,7 @@ REBUILDS: Final = "queries on the standby can miss rows, and a switch takes long
 
 
 async def sequences_need_repair(runner: StandbyRunner) -> bool:
-    """Decide whether a promotion of the running standby may now leave a sequence wrong, or if that is unknown."""
+    """Decide whether a promotion of the running standby may leave a sequence wrong. True also if that is unknown."""
     try:
         return await _has_doubtful_sequence(runner)
     except (ThreefoldError, OSError):
@@ -61,7 +61,10 @@ async def sequences_need_repair(runner: StandbyRunner) -> bool:
 
 
 async def _has_doubtful_sequence(runner: StandbyRunner) -> bool:
-    """A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence."""
+    """Look for a sequence that may need a repair. Raises ThreefoldError or OSError.
+
+    A new file has no content until the next restartpoint, so the catalog has to say whether it is a sequence.
+    """
     unwritten = await asyncio.to_thread(_unwritten_files, runner.data_dir)
     if unwritten is None:
         return True
@@ -84,12 +87,14 @@ def _unwritten_files(data_dir: Path) -> dict[int, set[int]] | None:
     """List by database the files that may be new sequences. Return None if the files show that a repair is needed."""
     if unlogged_sequences.any_unwritten(data_dir):
         return None
-    since, unwritten = _replay_start(data_dir), defaultdict[int, set[int]](set)
+    since, unwritten, doubtful = _replay_start(data_dir), defaultdict[int, set[int]](set), []
     for page in copied_sequences.single_pages(data_dir):
-        if page.may_be_behind(since) and not copied_sequences.is_from_nextval(page, data_dir / "pg_wal"):
-            return None
+        if page.may_be_behind(since):
+            doubtful.append(page)
         if page.is_unwritten:
             unwritten[page.database].add(page.file_number)
+    if doubtful and not copied_sequences.are_from_nextval(doubtful, data_dir / "pg_wal"):
+        return None
     return unwritten
 
 
@@ -210,7 +215,7 @@ class MachineFit:
 
     @property
     def is_unfinished(self) -> bool:
-        """Tell whether a promotion with a check of the indexes has begun and not ended, and has to be continued."""
+        """Tell whether a promotion without clients has begun and not ended. It is continued with the full check."""
         return is_reserved(self._data_dir)
 
     async def promote(self, runner: StandbyRunner, *, inspect: bool = True) -> list[str]:

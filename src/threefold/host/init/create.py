@@ -335,7 +335,7 @@ def random_ports() -> Ports:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that no program listens on now, and that the kernel gives to no other socket for a minute.
+    """TCP ports that no program listens on now, and that the kernel gives to no other socket for a minute.
 
     A closed connection holds each port that long (TIME_WAIT). A server can still bind to it, with SO_REUSEADDR.
     """

@@ -17,7 +17,7 @@ import asyncio
 import os
 import re
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -81,20 +81,28 @@ class SinglePage:
         return bool(self.content.endswith(SEQUENCE_MAGIC) and ROW_WITH_COUNT.search(self.content) and self.lsn > since)
 
 
-def is_from_nextval(page: SinglePage, pg_wal: Path) -> bool:
-    """Return whether the WAL shows that nextval has last changed the page, which therefore is no copy.
+def are_from_nextval(pages: Iterable[SinglePage], pg_wal: Path) -> bool:
+    """Return whether the WAL shows that nextval has last changed each of the pages, so that none is a copy.
 
     A backup has such a page, with a count, if the sequence was in use during its checkpoint. A running standby has
     replayed the record, but the file stays as it is until the next restartpoint. Raises OSError or BadInput.
     """
-    ends = []
-    for path in pg_wal.glob("[0-9A-F]" * 24):  # of any timeline
-        size = check_segment_size(path.stat().st_size)
+    segments = list(pg_wal.glob("[0-9A-F]" * 24))
+    if not segments:
+        return False
+    size = check_segment_size(segments[0].stat().st_size)
+    for page in pages:
         number, offset = divmod(page.lsn - _END_OF_NEXTVAL_BYTES, size)
-        if path.name[8:] == segment_name(0, number, size)[8:]:
-            with path.open("rb") as file:
-                ends.append(os.pread(file.fileno(), _END_OF_NEXTVAL_BYTES, offset))
-    return bool(ends) and all(map(_END_OF_NEXTVAL.search, ends))
+        name = segment_name(0, number, size)[8:]  # of any timeline
+        files = [each for each in segments if each.name.endswith(name)]
+        if not (files and all(_has_end_of_nextval(each, offset) for each in files)):
+            return False
+    return True
+
+
+def _has_end_of_nextval(segment: Path, offset: int) -> bool:
+    with segment.open("rb") as file:
+        return bool(_END_OF_NEXTVAL.search(os.pread(file.fileno(), _END_OF_NEXTVAL_BYTES, offset)))
 
 
 def replay_start(data_dir: Path) -> Lsn:

@@ -35,13 +35,13 @@ class Diagnosis:
     give_up: bool = False
     lasted_s: float = 0.0  # in awake time
     silent_s: float = 0.0  # since any monitor saw PostgreSQL alive
-    is_refused: bool = False  # the host answers, and nothing listens at PostgreSQL's port
+    host_answers: bool = False  # only PostgreSQL is stopped, starts or hangs
 
     def during_promotion(self) -> Diagnosis:
-        """Return this diagnosis for a site that is being promoted, and may check its indexes without admitting clients.
+        """Return this diagnosis for a site whose promotion may check indexes for hours, without admitting clients.
 
-        A closed port is then no failure. If the promotion has died, the status shows that the switch is not complete.
+        Such a site is given up only if its host is lost too. The alert of the interrupted protection does not wait.
         """
-        if not self.is_refused:
+        if not self.host_answers:
             return self
         return replace(self, give_up=False, sentence=f"{self.sentence}; its promotion has not ended")

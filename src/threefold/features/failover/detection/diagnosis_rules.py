@@ -17,6 +17,7 @@ Failures of the local process come first: its observations of the primary are wo
 No rule gives up a site while the last report of an active monitor shows an answer from PostgreSQL, or any monitor
 reached it in the last two seconds (`_has_sign_of_life`). A write that hangs because the stores or the DRaaS server do
 not answer is the intended behaviour of synchronous replication, not a failure of PostgreSQL.
+For a site that is being promoted, see `Diagnosis.during_promotion`.
 
 *A single monitor.* Without another monitor, a network failure and a site failure look the same. The diagnosis is then
 a site failure, because a quorum of stores answers this agent and so its own network works. The evidence says that
@@ -42,7 +43,6 @@ DISK_FULL_BYTES: Final = 32 * 2**20
 STALL_MARGIN_S: Final = 2.0
 # The local report is made several times a second; an older one counts as missing.
 _OWN_REPORT_MAX_AGE_S: Final = 3.0
-REFUSED: Final = "gone"  # the theme of a host that refuses connections
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +194,7 @@ def _postgres_not_running(observation: Observation, timeouts: FailoverTimeouts) 
     reachable = any(view.seen.process is ProbeResult.OK for view in observation.others)
     return RuleResult(
         DiagnosisKind.SERVICE_DISRUPTION,
-        REFUSED,
+        "gone",
         sentence,
         lasted_s=refused.refused_s,
         give_up=refused.refused_s >= timeouts.process_gone_s and not reachable,

@@ -119,7 +119,7 @@ def given_stores(texts: Sequence[str], dialogue: Dialogue) -> list[GivenStore]:
     if len(set(filter(None, named))) < len(list(filter(None, named))):
         raise BadInput("two stores have the same name", hint="give each store once")
     unused = iter(_default_names(named))
-    ports = free_ports(len(texts))  # for the folders; separate calls could give one port twice
+    ports = free_ports(len(texts))  # for the folders
     return [
         _given(name or next(unused), _NAME_IN_QUERY.sub("", text), dialogue, port, is_named=bool(name))
         for name, text, port in zip(named, texts, ports, strict=True)
