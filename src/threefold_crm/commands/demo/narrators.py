@@ -9,6 +9,7 @@ messages are plain lines; with ``--json`` they are JSON lines.
 from __future__ import annotations
 
 import asyncio
+import shlex
 import textwrap
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -254,11 +255,11 @@ def closing_note(world: World, *, keep: bool, folder: object) -> str:
     pids += [found["pid"] for found in (outcome.recovery, outcome.before) if found.get("pid")]
     lines = [
         f"[bold]Everything keeps running[/] in {home.folder}:",
-        f"  export PGPASSWORD=$(cat {home.folder}/secrets/crm.password)",
+        f"  export PGPASSWORD=$(cat {shlex.quote(str(home.folder))}/secrets/crm.password)",
         f"  the CRM's pages:         {outcome.crm.get('link')}   (enrols one device)",
         f"  the recovered database:  psql {_psql(outcome.recovery)}",
         f"  before the deletion:     psql {_psql(outcome.before)}",
-        f"  the recovery points:     threefold list --config {home.config}",
+        f"  the recovery points:     threefold list --config {shlex.quote(str(home.config))}",
         f"  stop everything:         kill {' '.join(map(str, pids))}",
     ]
     return "\n".join(lines)
@@ -317,8 +318,9 @@ def failover_closing_note(run: TwoSites, *, keep: bool, folder: object) -> str:
             if folder
             else "Everything is stopped and deleted."
         )
-    crm, config = run.home.settings.crm, run.home.config
+    crm, config = run.home.settings.crm, shlex.quote(str(run.home.config))
     pids = [child.pid for child in (*run.stack.children.values(), *run.more) if child.running]
+    databases = f"$(head -qn1 {shlex.quote(str(run.home.folder))}/*/postmaster.pid)"  # a primary outlives its agent
     return "\n".join(
         [
             f"[bold]Everything keeps running[/] in {run.home.folder}:",
@@ -326,7 +328,7 @@ def failover_closing_note(run: TwoSites, *, keep: bool, folder: object) -> str:
             f"  a link to sign in:       threefold crm invite YOUR@ADDRESS --again --config {config}",
             f"  the status:              threefold status --config {config}",
             f"  switch again:            threefold failover --planned --config {config}",
-            f"  stop everything:         kill {' '.join(map(str, pids))}",
+            f"  stop everything:         kill {' '.join(map(str, pids))}; kill -INT {databases}",
         ]
     )
 
