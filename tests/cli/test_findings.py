@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
 
+from tests.support.statuses import status_of
 from threefold.cli.status.all_systems import _reasons
 from threefold.health.rules.protection import Assessment, Protection
-from threefold.health.status.status_words import pin_lines, snapshot_line
+from threefold.health.status.status_words import pin_lines, site_name, snapshot_line
+from threefold.health.status.system_status import Sites
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.storage.vault.copy_records import Pin
@@ -38,3 +41,9 @@ def test_status_names_a_pin_whose_snapshot_is_lost() -> None:
     points = SimpleNamespace(catalogue=catalogue)
     assert "pinned as audit" in str(pin_lines(points))
     assert "no recovery is possible" in str(snapshot_line(points))
+
+
+def test_without_the_journal_the_status_names_the_site_that_it_has_asked() -> None:
+    status = status_of(sites=Sites(trouble="late"))
+    assert site_name(status) == "north"
+    assert site_name(replace(status, leader=replace(status.leader, site="south", switch=1))) == "south"

@@ -5,9 +5,11 @@ from __future__ import annotations
 import asyncio
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from threefold.features.failover import site_agent
 from threefold.features.failover.site_agent import SiteAgent
 from threefold.features.failover.switching.standby_manager import StandbyManager
 from threefold.kernel.clock import SystemClock
@@ -103,3 +105,15 @@ async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch
     monkeypatch.setattr(agent._role, "_act", act)
     with pytest.raises(Refused, match="the second action"):
         await asyncio.wait_for(agent._role.run(), 10)
+
+
+@pytest.mark.parametrize(("role", "why"), [("switching", "has no standby ready"), ("stopped", "no agent maintains")])
+async def test_a_living_agent_without_a_standby_is_not_called_missing(role: str, why: str, monkeypatch) -> None:
+    beacons = [SimpleNamespace(run="a", beat=beat, role=role, copy_ready=False) for beat in (1, 2)]
+    monkeypatch.setattr(site_agent, "read_agent", AsyncMock(side_effect=beacons))
+    deps = Mock(clock=SystemClock(), others=["there"], watch=Mock(is_calm=False))
+    watch = site_agent.RedundancyWatch(deps, Mock(active=None), Mock())
+    await watch._standby_ready()
+    ready, said = await watch._standby_ready()
+    assert not ready
+    assert why in said

@@ -221,7 +221,8 @@ def switch_lines(sites: Sites) -> list[StatusLine]:
     state = "is under way" if newest.under_way else "is not complete"
     text = f"{step.value}, {duration(max(sites.since_order_s or 0.0, 0.0))} after its order"
     text += "; not protected yet" if step is StepKind.SERVING else ""
-    return [StatusLine(Tone.WARNING, text, f"Switch {newest.number} from {newest.source} to {newest.target} {state}:")]
+    name = "Planned switch" if newest.planned else "Switch"
+    return [StatusLine(Tone.WARNING, text, f"{name} {newest.number} from {newest.source} to {newest.target} {state}:")]
 
 
 def files_lines(agent: SiteAgentStatus) -> list[StatusLine]:

@@ -125,6 +125,9 @@ class RedundancyWatch:
                 pulse.observe(status.run, status.beat)
                 if pulse.alive and status.copy_ready and status.role == "standby":
                     return True, ""
+        for site, status in self._agents.items():
+            if status is not None and status.role != "stopped" and self.agent_alive(site):
+                return False, f"the agent at {site} has no standby ready"
         return False, f"no agent maintains a standby at {' or '.join(self._pulses) or 'another site'}"
 
 

@@ -98,7 +98,7 @@ _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, and other reads 
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
 _REQUESTS_IN_A_ROW: Final = 3  # each waits in the queue of a full line
 _NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
-_UNKNOWN_SITES: Final = Sites(trouble="too few stores answer")
+_UNKNOWN_SITES: Final = Sites(trouble="the stores did not answer in time")
 
 T = TypeVar("T")
 U = TypeVar("U")

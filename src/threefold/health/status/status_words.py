@@ -119,8 +119,10 @@ def except_accepted(status: ProtectionStatus) -> str:
 
 
 def site_name(status: ProtectionStatus) -> str:
-    """The site at which the system runs."""
+    """The site at which the system runs. While the switches are unknown, the leader's beacon names it."""
     active = status.sites.active
+    if active is None and status.leader and status.leader.switch:
+        return status.leader.site
     return active.site if active and active.switch else status.site
 
 
