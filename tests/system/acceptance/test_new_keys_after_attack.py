@@ -90,9 +90,10 @@ async def test_the_successor_protects_and_recovers_with_its_own_keys(place: Path
                     old_key = Path(f"{server.key_file}.pub").read_text()
                     authorized.write_text(authorized.read_text().replace(old_key, key.export_public_key().decode()))
                 minio.revoke_key(minio.config)
+                logged = len(one.log)  # an earlier command may have ended during its login at a third store
                 made = await here.run(*successor, **new, THREEFOLD_PASSPHRASE=PASSPHRASE)
                 # The stolen key was tried once. A connection that closes before it offers a key names no user.
-                assert one.log.count("authenticating user") == 1, one.log
+                assert one.log[logged:].count("closed by authenticating user") == 1, one.log
                 of_beacons, _ = made["warnings"]  # the other one is about the passwords
                 assert "threefold/after-" in of_beacons
 
