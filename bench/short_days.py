@@ -34,7 +34,8 @@ def _next_after(job: Any, moment: datetime, _system: str) -> datetime:
             due = datetime.fromtimestamp(float(file.read()), UTC)
     except FileNotFoundError:
         return distant
-    if _taken.get(job.verb) == due <= moment:
+    was_used = due <= moment and _taken.get(job.verb) == due
+    if was_used:
         return distant
     _taken[job.verb] = due
     return due

@@ -5,6 +5,8 @@ from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock, MagicMock
 
+import pytest
+
 from tests.support.waiting import until
 from threefold.features.failover import site_evaluator
 from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
@@ -43,7 +45,8 @@ def test_no_switch_is_ordered_to_a_lesser_build_until_a_person_allows_it(tmp_pat
     assert evaluator.advice.action is AdvisedAction.ORDER
 
 
-async def test_refused_connections_count_only_from_the_end_of_a_promotion(tmp_path, monkeypatch):
+@pytest.mark.parametrize("end", ["serving", "recovery"])
+async def test_refused_connections_count_only_from_the_end_of_a_promotion(end, monkeypatch):
     refused = Diagnosis(DiagnosisKind.SERVICE_DISRUPTION, "is not running", (), 0.0, give_up=True, host_answers=True)
     diagnoser = MagicMock()
     verdict = diagnoser.return_value.__aenter__.return_value.verdict = MagicMock(return_value=refused)
@@ -53,10 +56,10 @@ async def test_refused_connections_count_only_from_the_end_of_a_promotion(tmp_pa
     deps.standby_manager = SimpleNamespace(copy=StandbyReadiness(ready=False), position=None)
     journal: Any = SimpleNamespace()
 
-    def decide(*kinds: StepKind) -> None:
-        facts = {"to": "there", "source": "here", "planned": True}
+    def decide(*kinds: StepKind, after_switch: int = 0) -> None:
+        facts = {"to": "there", "source": "here", "planned": True, "dsn": "host=there"}
         steps = tuple(SwitchStep(kind, "", "", 0.0, facts) for kind in (StepKind.ORDERED, StepKind.FENCED, *kinds))
-        journal.switches = Switches((Switch(1, steps, len(steps)),))
+        journal.switches = Switches((Switch(1, steps, len(steps)),), after_switch)
         journal.active = journal.switches.active("here")
 
     decide(StepKind.PROMOTING)
@@ -65,7 +68,10 @@ async def test_refused_connections_count_only_from_the_end_of_a_promotion(tmp_pa
     try:
         await until(lambda: verdict.call_count > 1, "second evaluation")
         assert (evaluator.advice.action, evaluator.verdict.give_up) == (AdvisedAction.NOTHING, False)
-        decide(StepKind.PROMOTING, StepKind.SERVING)
+        if end == "serving":
+            decide(StepKind.PROMOTING, StepKind.SERVING)
+        else:
+            decide(StepKind.PROMOTING, after_switch=1)
         await until(lambda: evaluator.advice.action is AdvisedAction.ASK, "request for a decision")
         assert diagnoser.call_count == 2, "the new one has not seen the promotion's refusals"
     finally:

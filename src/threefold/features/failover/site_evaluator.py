@@ -130,7 +130,8 @@ async def _cluster_for(cluster: ClusterWatch, verdict: Diagnosis) -> ClusterSeen
 
 
 def _is_promoting(active: Active) -> bool:
-    return active.step == StepKind.PROMOTING.value
+    """Tell whether the active site is being promoted. A recovery that replaces its server clears ``dsn``."""
+    return active.step == StepKind.PROMOTING.value and active.dsn is not None
 
 
 def _is_same_period(one: Active, other: Active) -> bool:

@@ -35,13 +35,13 @@ class Diagnosis:
     give_up: bool = False
     lasted_s: float = 0.0  # in awake time
     silent_s: float = 0.0  # since any monitor saw PostgreSQL alive
-    host_answers: bool = False  # only PostgreSQL is stopped, starts or hangs
+    host_answers: bool = False  # to any monitor, if only with a refusal
 
     def during_promotion(self) -> Diagnosis:
         """Return this diagnosis for a site whose promotion may check indexes for hours, without admitting clients.
 
         Such a site is given up only if its host is lost too. The alert of the interrupted protection does not wait.
         """
-        if not self.host_answers:
+        if self.kind is not DiagnosisKind.SERVICE_DISRUPTION or not self.host_answers:
             return self
         return replace(self, give_up=False, sentence=f"{self.sentence}; its promotion has not ended")

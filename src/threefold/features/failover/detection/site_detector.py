@@ -27,7 +27,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from threefold.features.failover.detection.diagnosis import Diagnosis, DiagnosisKind
+from threefold.features.failover.detection.diagnosis import Diagnosis
 from threefold.features.failover.detection.diagnosis_rules import FailoverTimeouts, diagnose
 from threefold.features.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.features.failover.detection.site_observation import ANSWERS, MonitorView, Observation
@@ -181,7 +181,7 @@ class SiteDetector:
             give_up=judgement.give_up,
             lasted_s=lasted,
             silent_s=observation.alive_s,
-            host_answers=judgement.kind is DiagnosisKind.SERVICE_DISRUPTION and observation.host_answers,
+            host_answers=observation.host_answers,
         )
 
     def _advance(self, now: float) -> float:
