@@ -109,12 +109,13 @@ async def test_one_command_prepares_a_server_and_the_key_gets_no_shell(rented: R
 
     new_key = asyncssh.generate_private_key("ssh-ed25519")
     async with rented.connect() as stolen:
-        rented.install("dr", "--key", new_key.export_public_key().decode())
+        assert "Nothing expires" in rented.install("dr", "--key", new_key.export_public_key().decode(), "--hold")
         await asyncio.wait_for(stolen.wait_closed(), HANG_S)
     with pytest.raises(asyncssh.PermissionDenied):
         await rented.connect()
     renewed = replace(rented.config, secret_access_key=new_key.export_private_key().decode())
-    assert await keeping_of_server(renewed, CLOCK) == keeping
+    rented.install("dr")
+    assert await keeping_of_server(renewed, CLOCK) == replace(keeping, expires=False)
 
 
 async def test_an_existing_store_is_converted_while_it_is_written(rented: Rented, connect) -> None:

@@ -50,6 +50,7 @@ class SftpProgramStatus:
     is_held: bool  # a person has stopped the expiry
     is_forced: bool  # it runs as a forced command, so the key has no shell
     now: datetime
+    clock_offset: timedelta  # by how much its clock is ahead of this machine's; negative if it is behind
     complete_since: datetime  # the later of the installation and the newest removal that has expired
     kept_bytes: int
     kept_files: int
@@ -107,8 +108,9 @@ class KeptVersions:
     async def status(self) -> SftpProgramStatus:
         """Return the server's account of itself."""
         async with self._exchange(is_bulk=False) as (exchange, folder):
+            asked = self._clock.now()  # the server reads its clock first, and then counts for up to a second
             reply = await exchange.ask(packets.kept_status(folder.root))
-            return _status_from(json.loads(require(reply, "say what it keeps").value()))
+            return _status_from(json.loads(require(reply, "say what it keeps").value()), asked)
 
     async def histories(
         self,
@@ -216,7 +218,7 @@ def _history_from(rows: list[_Row]) -> History:
     return tuple(history)
 
 
-def _status_from(fields: dict[str, Any]) -> SftpProgramStatus:
+def _status_from(fields: dict[str, Any], asked: datetime) -> SftpProgramStatus:
     hours = sorted((int(start), counts) for start, counts in fields["hours"].items())
     return SftpProgramStatus(
         version=fields["version"],
@@ -224,6 +226,7 @@ def _status_from(fields: dict[str, Any]) -> SftpProgramStatus:
         is_held=fields["held"],
         is_forced=fields["forced"],
         now=_time(fields["now"]),
+        clock_offset=_time(fields["now"]) - asked,
         complete_since=_time(fields["complete_since"]),
         kept_bytes=fields["kept_bytes"],
         kept_files=fields["kept_files"],

@@ -1006,6 +1006,7 @@ ADMINISTRATORS = {"sudo", "wheel", "admin"}
 PUBLIC_KEY = re.compile(r'((?:"(?:\\.|[^"\\])*"|[^"\s])+\s+)??((?:ssh|ecdsa|sk)-\S+\s+AAAA[A-Za-z0-9+/]+=*(?:\s.*)?)')
 NARROWING_OPTION = re.compile(r'(?:^|,)((?:from|expiry-time|principals)="[^"]*"|cert-authority)')
 KEY_FILES = ("authorized_keys", "authorized_keys2")
+HELD = "Nothing expires until you run: sudo threefold-sftp resume {}"
 
 # The stores' clocks differ, so Threefold's view of a time includes the packs that have arrived a little later.
 PACK_PREFIXES = ("packs/", "files/packs/")
@@ -1182,7 +1183,10 @@ def install(given: argparse.Namespace) -> None:
     become(user)
     kept = Kept(Tree(folder), duration(keep))
     with kept.lock() as state:
+        state["held"] = state["held"] or given.hold
         kept.save(state)  # the history begins with the first state
+    if state["held"]:
+        print(HELD.format(user.pw_name))
 
 
 def account(name: str) -> pwd.struct_passwd:
@@ -1348,6 +1352,7 @@ def parser() -> argparse.ArgumentParser:
     each.add_argument("--key", action="append", default=[], help="a public key, which replaces the user's other keys")
     each.add_argument("--keep", metavar="PERIOD", help="how long removed objects stay (default: as before, or 14d)")
     each.add_argument("--folder", metavar="DIR", help="the folder to serve (default: as before, or the user's home)")
+    each.add_argument("--hold", action="store_true", help="also stop the expiry, as the command hold does")
     command("status", "Show what is kept, and what was removed or refused.").add_argument("--json", action="store_true")
     command("hold", "Stop the expiry, for example after an attack.")
     command("resume", "Let kept objects expire again.")
@@ -1387,7 +1392,7 @@ def maintain(given: argparse.Namespace) -> None:
             state["held"] = given.command == "hold"
             kept.save(state)
         if state["held"]:
-            print(f"Nothing expires until you run: sudo threefold-sftp resume {given.user}")
+            print(HELD.format(given.user))
         else:
             print(f"Objects that were removed more than {settings['keep']} ago expire again.")
 
