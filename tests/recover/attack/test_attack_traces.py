@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.recover.attack.attack_traces import AttackEvidence, Sign, find_traces
+from threefold.recover.attack.attack_traces import AttackEvidence, Sign, additions, by_common_clock, find_traces
 from threefold.storage.stores.object_version import ObjectVersion
 
 START = datetime(2027, 1, 1, tzinfo=UTC)
@@ -52,14 +53,11 @@ class Life:
         for name in on or self.stores:
             self.stores[name][key].append(ObjectVersion(key, "marker", at(seconds), is_marker=True))
 
-    def encrypt_files(self, seconds, pause=2):
-        for number in range(100):
-            self.add(f"files/packs/docs/r-again-{number}", seconds + pause * number, 16 * MB)
+    def evidence(self, **more):
+        return [AttackEvidence(name, list(map(tuple, keys.values())), **more) for name, keys in self.stores.items()]
 
     def traces(self, **more):
-        return find_traces(
-            [AttackEvidence(name, list(map(tuple, keys.values())), **more) for name, keys in self.stores.items()]
-        )
+        return find_traces(self.evidence(**more))
 
     def signs(self):
         return [each.sign for each in self.traces().found]
@@ -124,16 +122,15 @@ def test_an_object_that_is_replaced_on_two_stores_is_a_trace():
 
 def test_a_refusal_is_a_trace_without_damage():
     traces = Life().traces(refusals=[(at(ATTACK), 3)])
-    assert (traces.proposed, traces.is_hostile, traces.damaged) == (at(ATTACK), True, set())
+    assert (traces.proposed, traces.removals, traces.damaged) == (at(ATTACK), (), set())
 
 
-def test_an_old_refusal_does_not_move_the_proposal_and_an_expired_one_is_no_trace():
+def test_a_refusal_before_the_removals_is_the_proposal_and_an_expired_one_is_no_trace():
     life = Life()
     refusals = [(at(2 * DAY), 1)]
     assert life.traces(refusals=refusals, complete_since=at(3 * DAY)) is None
     life.remove("packs/9", ATTACK)
-    assert life.traces(refusals=refusals).proposed == at(ATTACK)
-    assert life.traces(refusals=[*refusals, (at(ATTACK - MINUTE), 1)]).proposed == at(ATTACK - MINUTE)
+    assert life.traces(refusals=refusals).proposed == at(2 * DAY)
 
 
 def test_the_only_store_that_tells_may_have_had_a_repair():
@@ -149,61 +146,41 @@ def test_the_refusals_of_the_attack_on_an_earlier_system_are_no_trace():
     assert Life().traces(refusals=[(at(-MINUTE), 3)]) is None
 
 
-def test_the_proposal_precedes_what_was_added_shortly_before_the_removals():
+def test_additions_are_shown_but_never_move_the_proposal():
     life = Life()
     life.add("documents/configuration/2", ATTACK - DAY)
     life.add("documents/successions/2", ATTACK - 80 * MINUTE)
-    life.add("keys/forged", ATTACK - 30 * MINUTE)
+    life.add("keys/forged", ATTACK - 1)
+    assert (life.traces(), len(additions(life.evidence()))) == (None, 3)
     life.remove("packs/9", ATTACK)
     assert life.signs() == [Sign.SETTINGS_CHANGED, Sign.SUCCESSION_ADDED, Sign.KEY_ADDED, Sign.REMOVED]
-    assert life.traces().proposed == at(ATTACK - 80 * MINUTE)
-
-
-@pytest.mark.parametrize("pause", [0.1, 2, 120], ids=["at once", "in minutes", "on a slow line"])
-def test_encrypted_files_are_a_trace_from_the_upload_of_their_first_pack_on(pause):
-    life = Life()
-    life.encrypt_files(ATTACK + 30, pause)
-    traces = life.traces()
-    assert (life.signs(), traces.is_hostile) == ([Sign.FILES_CHANGED], False)
-    assert at(ATTACK + 28 - pause) <= traces.proposed < at(ATTACK + 30 - pause)
-
-
-def test_small_files_that_an_attack_begins_with_are_after_the_proposal():
-    life = Life()
-    life.add("files/journal/docs/1/last-save", ATTACK + 10, 5000)
-    life.add("files/journal/docs/1/small-encrypted", ATTACK + 24, 20_000)
-    life.encrypt_files(ATTACK + 30, pause=0.1)
-    assert at(ATTACK + 10) < life.traces().proposed < at(ATTACK + 24)
-
-
-def test_steady_work_before_an_attack_stays_before_the_proposal():
-    life = Life()
-    for second in range(0, 120, 3):
-        life.add(f"files/journal/docs/1/save-{second}", ATTACK + second, 5000)
-    life.encrypt_files(ATTACK + 123, pause=0.1)
-    assert at(ATTACK + 117) < life.traces().proposed < at(ATTACK + 123)
-
-
-def test_an_old_import_is_no_trace_and_does_not_move_the_proposal():
-    life = Life()
-    life.encrypt_files(4 * DAY)
-    assert life.traces() is None
-    life.remove("packs/9", ATTACK)
     assert life.traces().proposed == at(ATTACK)
 
 
-def test_a_burst_of_segments_began_after_the_previous_segment_or_where_its_entries_show():
+def test_many_uploads_are_no_trace_and_do_not_move_the_proposal():
     life = Life()
-    life.add("wal/1/a", ATTACK - HOUR, MB)
-    for number in range(20):
-        life.add(f"wal/1/b{number}", ATTACK + number, 16 * MB)
-    del life.stores["S1"]["log/1/7"], life.stores["S2"]["log/1/7"], life.stores["S3"]["log/1/7"]
-    assert life.signs() == [Sign.DATABASE_CHANGED]
-    assert at(ATTACK - HOUR) < life.traces().proposed < at(ATTACK - HOUR + 1)
+    for number in range(100):
+        life.add(f"files/packs/docs/r-again-{number}", ATTACK - 200 + number, 16 * MB)
+    assert life.traces() is None
+    life.remove("packs/9", ATTACK, on=["S2"])
+    life.remove("packs/9", ATTACK + 5, on=["S1"])
+    life.remove("wal/1/9", ATTACK + 7)
+    assert (life.traces().proposed, life.traces().removals) == (at(ATTACK), (at(ATTACK), at(ATTACK + 7)))
 
-    ordinary = [ObjectVersion(f"log/1/{each}", "", at(ATTACK - 20 * each), 2000) for each in range(100, 0, -1)]
-    hostile = [ObjectVersion(f"log/1/x{each}", "", at(ATTACK - 1 + each / 16), MB) for each in range(16)]
-    assert life.traces(covered_entries=ordinary + hostile).proposed == at(ATTACK - 1)
+
+@pytest.mark.parametrize(
+    ("hours_ahead", "of_proposal"),
+    [((0, -3, 0), 0), ((0, 3, 0), 0), ((-3, 0), 0), ((0, -3, 5), 0), ((-3, -3, 0), -3), ((-3,), -3)],
+)
+def test_the_proposal_goes_by_the_clock_of_most_stores(hours_ahead, of_proposal):
+    life = Life(stores=[f"S{number}" for number in range(len(hours_ahead))])
+    life.remove("packs/9", ATTACK)
+    evidence = []
+    for store, hours in zip(life.evidence(), hours_ahead, strict=True):
+        ahead = timedelta(hours=hours)
+        histories = [tuple(replace(each, at=each.at + ahead) for each in history) for history in store.histories]
+        evidence.append(replace(store, histories=histories, refusals=[(at(ATTACK + 1) + ahead, 1)], ahead=ahead))
+    assert find_traces(by_common_clock(evidence)).proposed == at(ATTACK + of_proposal * HOUR)
 
 
 def test_empty_stores_have_no_traces():

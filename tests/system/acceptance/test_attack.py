@@ -143,7 +143,7 @@ async def test_a_new_machine_gets_the_state_before_the_files_were_encrypted(shop
     assert "--name crm" in (await here.run(*init, "--name", "crn", code=2, **shop.secrets))["hint"]
     refused = await here.run(*init, code=3, **shop.secrets)
     traces = traces_in(refused["output"])
-    assert [each["kind"] for each in traces["traces"]] == ["files_changed", "removed"]
+    assert [each["kind"] for each in traces["traces"]] == ["removed"]
     assert f"--as-of {traces['proposed']}" in refused["hint"]
     assert not (place / "dr").exists()
 

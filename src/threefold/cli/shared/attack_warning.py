@@ -11,7 +11,7 @@ from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.output.words import plural, size, together
+from threefold.kernel.output.words import duration, plural, together
 from threefold.kernel.parsing.time_text import iso_milliseconds, read_moment
 from threefold.recover.attack.attack_evidence import TraceSearch, search_for_traces
 from threefold.recover.attack.attack_traces import Sign, Trace, Traces
@@ -25,8 +25,6 @@ _WORDS: Final = {
     Sign.REMOVED: "removals began: {objects} on {stores}",
     Sign.REPLACED: "overwriting began: {objects} on {stores}",
     Sign.REFUSED: "{stores} refused {changes}",
-    Sign.FILES_CHANGED: "mass changes of files began: {size}",
-    Sign.DATABASE_CHANGED: "mass changes of the database began: {size}",
     Sign.KEY_ADDED: "a master key or a passphrase was added",
     Sign.SETTINGS_CHANGED: "Threefold's settings were changed",
     Sign.SUCCESSION_ADDED: "another server was made production",
@@ -63,7 +61,7 @@ async def showing_traces(
     chosen = next((each.as_of for each in configs), None)
     _warn_of_gaps(search, configs, output)
     if traces and not (chosen and chosen <= traces.proposed):
-        _show(traces, output, is_chosen=chosen is not None)
+        show_traces(traces, output, is_chosen=chosen is not None)
     if chosen:
         if later := sum(each > chosen for each in search.erasures):
             output.warn(f"the CRM's ledger has {plural(later, 'erasure')} after that time; erase those people again")
@@ -85,15 +83,17 @@ async def showing_traces(
     try:
         yield
     except ThreefoldError as error:
-        if traces.is_hostile:
-            error.hint = f"{error.hint}; or {hint}" if error.hint and not is_destroyed else hint
+        error.hint = f"{error.hint}; or {hint}" if error.hint and not is_destroyed else hint
         raise
 
 
 def _warn_of_gaps(search: TraceSearch, configs: Sequence[StoreConfig], output: Output) -> None:
-    """Name the stores that could not be searched, and the buckets that may have lost objects of the chosen time."""
+    """Name the stores that could not be searched, and those that may not show the chosen time as it was."""
     if search.failed:
         output.warn(f"{together(search.failed)} could not be searched for the traces of an attack")
+    for name, ahead in search.wrong_clocks.items() if search.traces else ():
+        side = "ahead" if ahead > timedelta() else "behind"
+        output.warn(f"the clock of {name} is {duration(abs(ahead).total_seconds())} {side}; its times were corrected")
     for store in configs:
         since = search.complete_since.get(store.name)
         if store.as_of and since and store.as_of < since and not store.kind.has_keeper:  # a server knows, and refuses
@@ -112,7 +112,7 @@ def _naming_earlier_time(chosen: datetime) -> Iterator[None]:
         raise
 
 
-def _show(traces: Traces, output: Output, *, is_chosen: bool) -> None:
+def show_traces(traces: Traces, output: Output, *, is_chosen: bool) -> None:
     """Print the traces as a warning, and with --json also as data."""
     if output.as_json:
         found = [
@@ -124,11 +124,9 @@ def _show(traces: Traces, output: Output, *, is_chosen: bool) -> None:
 
 def _lines(traces: Traces, *, is_chosen: bool) -> Iterator[str]:
     if is_chosen:
-        yield "the chosen time is after traces of an attack, by the stores' clocks:"
-    elif traces.is_hostile:
-        yield "the stores have traces of an attack, by their own clocks:"
+        yield "the stores were attacked before the chosen time, by their own clocks:"
     else:
-        yield "the stores show mass changes, as after an import or an attack:"
+        yield "the stores have traces of an attack, by their own clocks:"
 
     earlier = [each for each in traces.found if each.at < traces.proposed][-_MAX_LINES // 2 :]
     later = [each for each in traces.found if each.at >= traces.proposed]
@@ -137,15 +135,13 @@ def _lines(traces: Traces, *, is_chosen: bool) -> Iterator[str]:
         yield f"  {iso_milliseconds(trace.at)}  {_words(trace)}"
 
     yield f"To read the stores as they were before, add:  --as-of {iso_milliseconds(traces.proposed)}"
-    if len(traces.found) > 1:
-        yield "Or take the time of the first line that was not your own work."
+    if earlier:
+        yield "If a line before that time was not your own work, take that line's time."
 
 
 def _words(trace: Trace) -> str:
-    words = _WORDS[trace.sign] + (f", then or up to {iso_milliseconds(trace.latest)}" if trace.latest else "")
-    return words.format(
+    return _WORDS[trace.sign].format(
         objects=plural(trace.amount, "object"),
         changes=plural(trace.amount, "attempt") + " to overwrite",
-        size=size(trace.amount),
         stores=", ".join(trace.stores),
     )

@@ -6,14 +6,24 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
-from datetime import datetime
+from datetime import datetime, timedelta
 from operator import itemgetter
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM
-from threefold.recover.attack.attack_traces import ADDITIONS, AttackEvidence, Traces, find_traces, first_arrivals
+from threefold.recover.attack.attack_traces import (
+    ADDITIONS,
+    AttackEvidence,
+    Trace,
+    Traces,
+    additions,
+    by_common_clock,
+    find_traces,
+    first_arrivals,
+    wrong_clocks,
+)
 from threefold.recover.attack.unhide.signs import LAST_RUN, POSITION_BYTES, position_after, systems_in
 from threefold.recover.attack.unhide.version_rules import contents
 from threefold.recover.before.find_systems import NAME
@@ -45,6 +55,8 @@ class TraceSearch:
     failed: Sequence[str]
     complete_since: Mapping[str, datetime]  # by store; see `AttackEvidence`
     erasures: Sequence[datetime]  # when each entry of the CRM's erasure ledger arrived
+    additions: Sequence[Trace]  # also without traces
+    wrong_clocks: Mapping[str, timedelta]  # by store, how far it is ahead
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +90,8 @@ class _Source:
         versions = self.versions
         if not isinstance(versions, BucketVersions):
             status = await versions.status()
-            return AttackEvidence(versions.name, (), refusals=status.refusals, complete_since=status.complete_since)
+            ahead = status.now - SystemClock().now()
+            return AttackEvidence(versions.name, (), status.refusals, complete_since=status.complete_since, ahead=ahead)
         since = await versions.complete_since(with_disabled=True)
         settled = max((each.at for each in await versions.history(LAST_RUN)), default=None)
         return AttackEvidence(versions.name, (), settled=settled, complete_since=since)
@@ -96,13 +109,6 @@ class _Source:
         of_prunes = await self.histories("prune/")  # last, because a prune may have begun meanwhile
         histories += [each for each in of_prunes if is_intent(each[0].key)]
         return replace(evidence, histories=histories)
-
-    async def with_entries(self, evidence: AttackEvidence, since: datetime, until: datetime) -> AttackEvidence:
-        """Add the log's entries of a period. A bucket would have to list all of its epoch, and adds none."""
-        if isinstance(self.versions, BucketVersions):
-            return evidence
-        histories = await self.versions.histories("log", arrived_before=until, removed_after=since)
-        return replace(evidence, covered_entries=[each[0] for each in histories])
 
     async def last_covered(self) -> tuple[str, tuple[str, datetime | None]]:
         """Return the store's name, with the last key of the log that its newest segment covers, and that one's time."""
@@ -136,17 +142,15 @@ async def search_for_traces(configs: Sequence[StoreConfig]) -> TraceSearch:
         found = await _answers(sources[each.store].with_histories(each) for each in keeping)
         entries = await _uncovered_entries({each.store: sources[each.store] for each in found})
         found = [replace(each, histories=[*each.histories, *entries.get(each.store, ())]) for each in found]
-
-        traces = find_traces(found)
-        vague = next((each for each in traces.found if each.latest), None) if traces else None
-        if vague and (latest := vague.latest):
-            exact = await _answers(sources[each.store].with_entries(each, vague.at, latest) for each in found)
-            traces = find_traces(exact) if len(exact) == len(found) else traces
+        clocks = wrong_clocks(found)
+        found = by_common_clock(found)
         return TraceSearch(
-            traces,
+            find_traces(found),
             failed=[each.store for each in keeping if each.store not in entries],
             complete_since={each.store: each.complete_since for each in keeping if each.complete_since},
             erasures=[each.at for each in first_arrivals(found) if each.key.startswith(_ERASURES)],
+            additions=additions(found),
+            wrong_clocks=clocks,
         )
     finally:
         for source in sources.values():
@@ -161,6 +165,7 @@ async def _uncovered_entries(sources: dict[str, _Source]) -> dict[str, list[Hist
 
     async def entries_of(name: str) -> tuple[str, list[History]]:
         after, since = max(before.values(), key=itemgetter(0))
+        since = since and min(at for _, at in before.values() if at)  # the stores' clocks may differ
         return name, await sources[name].histories("log/", after=after, removed_after=since)
 
     before = dict(await _answers(each.last_covered() for each in sources.values()))

@@ -1,113 +1,25 @@
-"""Finds the traces of an attack in what the stores have kept, and proposes a time before it. Pure.
+"""Finds the traces of an attack in what the stores have kept, and says until when they can be trusted. Pure.
 
-It needs no master key: it sees names, sizes and the stores' own times. Threefold deletes in two ways. A trim deletes
+It needs no master key: it sees names and the stores' own times. Threefold deletes in two ways. A trim deletes
 log entries that a segment covers, and a prune deletes while its delete intent exists. Any other deletion of a needed
 object is a trace. So is an object that was replaced on two stores, because a repair concerns one.
 
-The result is a hint. An attacker who only changes a few rows leaves no trace here, and a person chooses the time.
-
-A period in which far more data arrived than usual is a trace too, as when ransomware encrypts files or rows.
-`largest_burst` sees only the sizes of objects and the times of their arrival, so an import can look the same.
+The stores can be trusted until the first such trace. An added key or setting is listed, but never moves that time,
+because the administrator adds them too. The journal and the log show which of the stored data is good.
 """
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
 
 from threefold.kernel.majority import QUORUM
 from threefold.recover.attack.unhide.version_rules import contents
-from threefold.storage.stores.object_version import History, ObjectVersion, version_as_of
-
-_HOUR: Final = timedelta(hours=1)
-_TIMES_USUAL: Final = 5
-_MIN_BYTES: Final = 256 << 10
-_SHARE_OF_PEAK: Final = 0.1  # a burst lasts while the data arrives at this share of its highest rate
-
-
-@dataclass(frozen=True, slots=True)
-class Burst:
-    """From ``began`` on, ``size`` bytes arrived. ``before`` is the last arrival before them, if there is one.
-
-    ``first_upload`` is how long the first object took at the burst's mean rate.
-    """
-
-    began: datetime
-    size: int
-    before: datetime | None
-    first_upload: timedelta
-
-
-def largest_burst(arrivals: Sequence[ObjectVersion]) -> Burst | None:
-    """Return the largest burst among ``arrivals``, which are sorted by time, if it is unusual."""
-    if not arrivals:
-        return None
-    hour = _busiest(arrivals, _HOUR)
-    first, end = _dense_run(arrivals, _SHARE_OF_PEAK * _peak_rate(hour))
-    run = arrivals[first:end]
-    size = _size(run)
-    length = run[-1].at - run[0].at
-    usual = _size(_busiest(arrivals[:first], max(_HOUR, length)))
-    if size < max(_MIN_BYTES, _TIMES_USUAL * usual):
-        return None
-    before = arrivals[first - 1].at if first else None
-    return Burst(run[0].at, size, before, first_upload=length * (run[0].size / size))
-
-
-def _size(arrivals: Sequence[ObjectVersion]) -> int:
-    return sum(each.size for each in arrivals)
-
-
-def _busiest(arrivals: Sequence[ObjectVersion], length: timedelta) -> Sequence[ObjectVersion]:
-    """Return the arrivals of the period of this length that has the most bytes."""
-    best = slice(0)
-    most = -1
-    first = total = 0
-    for last, arrival in enumerate(arrivals):
-        total += arrival.size
-        while arrival.at - arrivals[first].at > length:
-            total -= arrivals[first].size
-            first += 1
-        if total > most:
-            most = total
-            best = slice(first, last + 1)
-    return arrivals[best]
-
-
-def _peak_rate(arrivals: Sequence[ObjectVersion]) -> float:
-    """Return the bytes a second in the shortest period that has half of all bytes, and lasts a second at least."""
-    half = _size(arrivals) / 2
-    shortest = _HOUR
-    first = total = 0
-    for last, arrival in enumerate(arrivals):
-        total += arrival.size
-        while first <= last and total >= half:
-            shortest = min(shortest, arrival.at - arrivals[first].at)
-            total -= arrivals[first].size
-            first += 1
-    return half / max(1.0, shortest.total_seconds())
-
-
-def _dense_run(arrivals: Sequence[ObjectVersion], rate: float) -> tuple[int, int]:
-    """Return the bounds of the run whose bytes exceed those at ``rate`` by the most (Kadane's algorithm)."""
-    best = (0, 1)
-    most = surplus = 0.0
-    first = 0
-    for last, arrival in enumerate(arrivals):
-        surplus -= rate * (arrival.at - arrivals[max(last - 1, 0)].at).total_seconds()
-        if surplus <= 0:
-            surplus = 0.0
-            first = last
-        surplus += arrival.size
-        if surplus > most:
-            most = surplus
-            best = (first, last + 1)
-    return best
+from threefold.storage.stores.object_version import History, ObjectVersion
 
 
 class Sign(StrEnum):
@@ -116,8 +28,6 @@ class Sign(StrEnum):
     REMOVED = "removed"
     REPLACED = "replaced"
     REFUSED = "refused"
-    FILES_CHANGED = "files_changed"
-    DATABASE_CHANGED = "database_changed"
     KEY_ADDED = "key_added"
     SETTINGS_CHANGED = "settings_changed"
     SUCCESSION_ADDED = "succession_added"
@@ -125,8 +35,7 @@ class Sign(StrEnum):
 
 
 _DAMAGE: Final = frozenset({Sign.REMOVED, Sign.REPLACED})
-_HOSTILE: Final = _DAMAGE | {Sign.REFUSED}
-# What an administrator does too. It is shown only beside another trace.
+# What an administrator does too.
 ADDITIONS: Final = {
     "keys/": Sign.KEY_ADDED,
     "documents/configuration/": Sign.SETTINGS_CHANGED,
@@ -138,14 +47,9 @@ _PRUNED: Final = ("wal/", "packs/", "files/")
 _NEVER_ALL_DELETED: Final = ("keys/", "snapshots/")  # a new passphrase or a failed snapshot deletes one
 _CLOCK_TOLERANCE: Final = timedelta(seconds=2)
 _MAX_PRUNE: Final = timedelta(hours=12)
-_SAME_ATTACK: Final = timedelta(hours=1)  # a trace that precedes another one by less belongs to it
 _SHOWN_BEFORE: Final = timedelta(days=3)
 _MAX_REPAIRS: Final = 2  # of objects that are replaced on the only store that tells
-_SHARE_OF_STORED: Final = 0.25
-_READING_FILES: Final = timedelta(seconds=2)  # from the change of a file to the start of its upload
-_PAUSE: Final = timedelta(seconds=8)  # a busy server can need some seconds between two uploads of one attack
-_MAX_LEAD_IN: Final = timedelta(seconds=30)  # small uploads move the start of a burst back by this much at most
-_MIN_AGE: Final = timedelta(days=1)  # a younger system has no usual amount of changes yet
+_SAME_CLOCK: Final = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,40 +57,38 @@ class AttackEvidence:
     """What one store has kept. ``refusals`` are the times and counts of changes that its server has refused.
 
     ``histories`` has the log's entries only after the newest segment, and of prune's objects only the delete intents.
-    Changes before ``settled`` were undone by `threefold store unhide`. ``covered_entries`` are those of the segment in
-    which mass changes began. Objects of a time before ``complete_since`` may have expired.
+    Changes before ``settled`` were undone by `threefold store unhide`. Objects of a time before
+    ``complete_since`` may have expired. All times are by the store's clock, which is ``ahead`` of this machine's.
     """
 
     store: str
     histories: Sequence[History]
     refusals: Sequence[tuple[datetime, int]] = ()
     settled: datetime | None = None
-    covered_entries: Sequence[ObjectVersion] = ()
     complete_since: datetime | None = None
+    ahead: timedelta = timedelta()
 
 
 @dataclass(frozen=True, slots=True)
 class Trace:
-    """Something that began ``at`` this time. ``amount`` counts objects, or the bytes of a mass change."""
+    """Something that began ``at`` this time. ``amount`` counts objects, or refused attempts."""
 
     at: datetime
     sign: Sign
     stores: tuple[str, ...]
     amount: int
-    latest: datetime | None = None  # if it is only known to have begun between ``at`` and this time
 
 
 @dataclass(frozen=True, slots=True)
 class Traces:
-    """The traces, the oldest first, and the time as of which the stores should be read."""
+    """The traces, the oldest first. ``proposed`` is the time until which the stores can be trusted.
+
+    ``removals`` has the time at which each object was first removed or replaced.
+    """
 
     found: tuple[Trace, ...]
     proposed: datetime
-
-    @property
-    def is_hostile(self) -> bool:
-        """Return whether something has deleted or overwritten objects, or has tried to."""
-        return any(each.sign in _HOSTILE for each in self.found)
+    removals: tuple[datetime, ...] = ()
 
     @property
     def damaged(self) -> set[str]:
@@ -195,43 +97,78 @@ class Traces:
 
 
 def find_traces(evidence: Sequence[AttackEvidence]) -> Traces | None:
-    """Return the traces in these stores, or None if nothing points to an attack."""
+    """Return the traces in these stores, or None if only Threefold has deleted objects, and none was overwritten."""
     arrivals = first_arrivals(evidence)
     if not arrivals:
         return None
-    # The first upload and the first key and settings precede the oldest snapshot.
-    set_up = min((each.at for each in arrivals if each.key.startswith("snapshots/")), default=arrivals[-1].at)
-    stores = tuple(each.store for each in evidence)
-    bursts = list(_mass_changes(evidence, arrivals, set_up))
-
-    refusals = list(_refusals(evidence, founded=arrivals[0].at))
-    anchors = list(_damage(evidence)) or refusals
-    if not anchors:
-        recent = max(set_up + _MIN_AGE, arrivals[-1].at - _SHOWN_BEFORE)
-        anchors = [each for each in bursts if (each.latest or each.at) > recent]
-    if not anchors:
+    hostile = list(_refusals(evidence, founded=arrivals[0].at))
+    removals: dict[str, datetime] = {}
+    for sign, changes in _damage(evidence).items():
+        first = {each.key: each.at for _, each in sorted(changes, key=lambda change: change[1].at, reverse=True)}
+        if first:
+            stores = tuple(dict.fromkeys(store for store, _ in changes))
+            hostile.append(Trace(min(first.values()), sign, stores, len(first)))
+            removals = first | removals
+    if not hostile:
         return None
 
-    proposed = min(each.at for each in anchors)
-    additions = _additions(arrivals, max(set_up, proposed - _SHOWN_BEFORE), stores)
-    found = sorted({*anchors, *refusals, *bursts, *additions}, key=lambda each: (each.at, each.sign))
-    for trace in reversed(found):
-        if trace.at < proposed < (trace.latest or trace.at) + _SAME_ATTACK:
-            proposed = trace.at
-    return Traces(tuple(found), proposed)
+    proposed = min(each.at for each in hostile)
+    recent = (each for each in additions(evidence) if each.at > proposed - _SHOWN_BEFORE)
+    found = sorted({*hostile, *recent}, key=lambda each: (each.at, each.sign))
+    return Traces(tuple(found), proposed, tuple(sorted(removals.values())))
+
+
+def additions(evidence: Sequence[AttackEvidence]) -> list[Trace]:
+    """Return each key, version of the settings, succession and replacement of a store that followed the set-up."""
+    arrivals = first_arrivals(evidence)
+    # The first key and settings precede the oldest snapshot.
+    set_up = next((each.at for each in arrivals if each.key.startswith("snapshots/")), None)
+    stores = tuple(each.store for each in evidence)
+    return [
+        Trace(version.at, sign, stores, 1)
+        for version in arrivals
+        for prefix, sign in ADDITIONS.items()
+        if set_up and version.at > set_up and version.key.startswith(prefix)
+    ]
+
+
+def wrong_clocks(evidence: Sequence[AttackEvidence]) -> dict[str, timedelta]:
+    """Return by how much each store is ahead of the clock that most stores have, if that is more than a minute.
+
+    This machine's clock decides between two stores that disagree.
+    """
+    clocks = sorted((each.ahead for each in evidence), key=abs)
+    common = max(clocks, key=lambda one: sum(abs(one - other) <= _SAME_CLOCK for other in clocks), default=timedelta())
+    return {each.store: each.ahead - common for each in evidence if abs(each.ahead - common) > _SAME_CLOCK}
+
+
+def by_common_clock(evidence: Sequence[AttackEvidence]) -> list[AttackEvidence]:
+    """Correct the times of each store with a wrong clock. One that is hours behind would make the proposal as early."""
+    errors = wrong_clocks(evidence)
+    return [_corrected(each, errors[each.store]) if each.store in errors else each for each in evidence]
+
+
+def _corrected(store: AttackEvidence, error: timedelta) -> AttackEvidence:
+    return replace(
+        store,
+        histories=[tuple(replace(each, at=each.at - error) for each in history) for history in store.histories],
+        refusals=[(at - error, count) for at, count in store.refusals],
+        complete_since=store.complete_since and store.complete_since - error,
+        ahead=store.ahead - error,
+    )
 
 
 def first_arrivals(evidence: Sequence[AttackEvidence]) -> list[ObjectVersion]:
     """Return the first copy of each object, sorted by time. A store that is filled gets old objects late."""
     versions = [version for each in evidence for history in each.histories for version in contents(history)[:1]]
     first: dict[str, ObjectVersion] = {}
-    for version in sorted(versions, key=_time):
+    for version in sorted(versions, key=lambda each: each.at):
         first.setdefault(version.key, version)
     return list(first.values())
 
 
-def _damage(evidence: Sequence[AttackEvidence]) -> Iterator[Trace]:
-    """Yield one trace for the removals and one for the replacements, if there are any."""
+def _damage(evidence: Sequence[AttackEvidence]) -> dict[Sign, list[tuple[str, ObjectVersion]]]:
+    """Return the removals and the replacements that Threefold did not make, each with its store."""
     prunes = _prune_periods(evidence)
     removed: list[tuple[str, ObjectVersion]] = []
     replaced: list[tuple[str, ObjectVersion]] = []
@@ -250,11 +187,7 @@ def _damage(evidence: Sequence[AttackEvidence]) -> Iterator[Trace]:
     replaced = [each for each in replaced if changes[each[1].key] >= enough]
     if len(evidence) == 1 and len(replaced) <= _MAX_REPAIRS:
         replaced = []
-
-    for sign, found in ((Sign.REMOVED, removed), (Sign.REPLACED, replaced)):
-        if found:
-            stores = tuple(dict.fromkeys(store for store, _ in found))
-            yield Trace(min(each.at for _, each in found), sign, stores, len({each.key for _, each in found}))
+    return {Sign.REMOVED: removed, Sign.REPLACED: replaced}
 
 
 def _refusals(evidence: Sequence[AttackEvidence], founded: datetime) -> Iterator[Trace]:
@@ -316,75 +249,3 @@ def _last_removed(store: AttackEvidence, kind: str) -> list[str]:
         return []
     emptied = max(each.at for each in latest)
     return [each.key for each in latest if each.at >= emptied - _CLOCK_TOLERANCE]
-
-
-def _mass_changes(
-    evidence: Sequence[AttackEvidence], arrivals: Sequence[ObjectVersion], set_up: datetime
-) -> Iterator[Trace]:
-    """Yield the bursts of the files and of the database's log."""
-    stores = tuple(each.store for each in evidence)
-    later = [each for each in arrivals if each.at > set_up]
-
-    # The ids of the packs that the files agent writes begin with "r", and those of a compaction with "m".
-    of_files = [each for each in later if re.match(r"files/(journal/|packs/[^/]+/r)", each.key)]
-    files = largest_burst(of_files)
-    if files and _is_large(files, evidence, "files/"):
-        began = _with_lead_in(files.began - files.first_upload, of_files)
-        yield Trace(began - _READING_FILES, Sign.FILES_CHANGED, stores, files.size)
-
-    of_log = [each for each in later if each.key.startswith(("wal/", "log/"))]
-    log = largest_burst(of_log)
-    if not (log and _is_large(log, evidence, "packs/")):
-        return
-    first = next(each for each in of_log if each.at == log.began)
-    if first.key.startswith("log/"):
-        yield Trace(log.began, Sign.DATABASE_CHANGED, stores, log.size)
-        return
-    # A segment arrives when it is full. Only its entries show when the changes in it began.
-    previous = log.before or set_up
-    entries = max((each.covered_entries for each in evidence), key=len)
-    in_segment = [each for each in entries if previous < each.at <= first.at]
-    exact = largest_burst(sorted([*in_segment, *(each for each in of_log if each.at > first.at)], key=_time))
-    if in_segment and exact:
-        yield Trace(min(exact.began, first.at), Sign.DATABASE_CHANGED, stores, log.size)
-    else:
-        yield Trace(previous + timedelta(milliseconds=1), Sign.DATABASE_CHANGED, stores, log.size, latest=first.at)
-
-
-def _with_lead_in(began: datetime, arrivals: Sequence[ObjectVersion]) -> datetime:
-    """Return the start of a burst, including the small uploads that directly precede it.
-
-    An attack may begin with small files, which have too few bytes to count as a part of the burst. They are included
-    back to the last pause. If there was no pause within `_MAX_LEAD_IN`, they are ordinary work, and none is included.
-    """
-    start = began
-    for arrival in reversed([each for each in arrivals if each.at < began]):
-        if start - arrival.at > _PAUSE:
-            break
-        if began - arrival.at > _MAX_LEAD_IN:
-            return began
-        start = arrival.at
-    return start
-
-
-def _is_large(burst: Burst, evidence: Sequence[AttackEvidence], prefix: str) -> bool:
-    """Decide whether a burst is a good part of what was stored below ``prefix``. A first upload changes nothing."""
-
-    def stored_in(store: AttackEvidence) -> int:
-        histories = (each for each in store.histories if each[0].key.startswith(prefix))
-        present = (version_as_of(each, burst.began, margin=timedelta()) for each in histories)
-        return sum(each.size for each in present if each)
-
-    return 0 < _SHARE_OF_STORED * max(map(stored_in, evidence)) <= burst.size
-
-
-def _time(version: ObjectVersion) -> datetime:
-    return version.at
-
-
-def _additions(arrivals: Sequence[ObjectVersion], since: datetime, stores: tuple[str, ...]) -> Iterator[Trace]:
-    """Yield each key, version of the settings, succession and replacement of a store that arrived after ``since``."""
-    for version in arrivals:
-        for prefix, sign in ADDITIONS.items():
-            if version.key.startswith(prefix) and version.at > since:
-                yield Trace(version.at, sign, stores, 1)
