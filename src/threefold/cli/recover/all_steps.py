@@ -160,7 +160,7 @@ class _WholeRun:
         self._into = (given.into or record.into or default_data_folder(self._settings)).absolute()
         self._port = given.port if given.port is not None else record.port or int(port_of(self._settings))
         self._has_services = systemd_runs() and os.geteuid() == 0 and not given.no_service
-        self._target = str(parse_target(given.to))
+        self._target = str(parse_target(given.target_text))
         self._takes_over = given.take_over
         self._server = ServerFacts()
 
@@ -222,7 +222,11 @@ class _WholeRun:
                 plan_machine(parts, self._record.owners, self._into, self._port), estimate_from_stores(parts)
             )
         self._server = plan.server
-        how = "starts again" if self._given.to == "latest" else "starts after a new snapshot, which adds to the time"
+        how = (
+            "starts again"
+            if self._given.target_text == "latest"
+            else "starts after a new snapshot, which adds to the time"
+        )
         how += ", as services of systemd" if self._has_services else "; this command then goes on as `threefold up`"
         if self._given.files_later and not given.files_later:
             how += ". Without services, --files-later has no effect: people wait for all files"
@@ -323,7 +327,7 @@ class _WholeRun:
     def _recover_own_database(self) -> None:
         """Let `threefold up` recover a database that it runs itself: that of the included CRM, or of a desk."""
         home = self._home
-        if self._given.to != "latest" or any(getattr(self._given, name) for name in _NOT_FOR_OWN_DATABASE):
+        if self._given.target_text != "latest" or any(getattr(self._given, name) for name in _NOT_FOR_OWN_DATABASE):
             raise BadInput(
                 "`threefold up` runs this system's database, and recovers only its newest state, in its own folder",
                 hint="omit the options; or get the settings alone: threefold init DIR --recovery-file FILE",

@@ -21,7 +21,7 @@ _DEFAULT_PORT: Final = 5432
 
 def order_of(given: RecoverOptions) -> RecoveryOrder:
     """Parse the options, and check that they fit together. Raises BadInput."""
-    target = parse_target(given.to)
+    target = parse_target(given.target_text)
     settings = given.settings
     folder = _folder(given)
     for_patroni = given.datadir is not None
@@ -161,7 +161,11 @@ def _check_later(given: RecoverOptions) -> None:
 def continuing_command(given: RecoverOptions, folder: Path) -> str:
     """The command that continues the files of this recovery. It has no option that could replace the database."""
     options = ["--config", str(given.config.absolute()), "--into", str(folder.absolute()), "--production"]
-    chosen = {"--to": "" if given.to == "latest" else given.to, "--from": given.from_store, "--owners": given.owners}
+    chosen = {
+        "--to": "" if given.target_text == "latest" else given.target_text,
+        "--from": given.from_store,
+        "--owners": given.owners,
+    }
     chosen["--snapshot"] = given.snapshot  # it chooses the part of the log that the database is compared with
     chosen["--passphrase-file"] = str(given.passphrase_file.absolute()) if given.passphrase_file else ""
     for name, value in chosen.items():

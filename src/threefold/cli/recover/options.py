@@ -10,6 +10,7 @@ from threefold.cli.shared.options import (
     OwnerMatch,
     Verbose,
 )
+from threefold.kernel.file_versions import FileVersions
 
 _WITH_FILE = "With a recovery file"
 
@@ -95,13 +96,20 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
         ),
     ] = None
     to: Annotated[
-        str,
+        str | None,
         typer.Option(
             help="Recover to: latest, a time with its zone, an LSN, name:RESTORE_POINT, pin:NAME, or immediate (the "
-            "earliest point after the snapshot).",
+            "earliest point after the snapshot). Default: latest; after ransomware, the moment before the damage.",
             metavar="TARGET",
         ),
-    ] = "latest"
+    ] = None
+    file_versions: Annotated[
+        FileVersions | None,
+        typer.Option(
+            help="After ransomware. good: each file in its last good version, also if that is newer than --to. "
+            "unclear: also a later version whose content cannot tell. stored: as they were, even if encrypted.",
+        ),
+    ] = None
     reuse: Annotated[
         bool,
         typer.Option(
@@ -223,3 +231,8 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
     verbose: Verbose = False
 
     advises = False
+
+    @property
+    def target_text(self) -> str:
+        """The value of --to, or that of an ordinary recovery."""
+        return "latest" if self.to is None else self.to

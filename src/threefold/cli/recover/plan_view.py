@@ -84,7 +84,7 @@ class PlanView:
             yield "stop", f"{service}" + (", and start it at the end" if self.starts_application else "")
         for cluster in plan.clusters:
             yield "stop", f"{cluster}, which has the port, also for later boots; its data stays"
-        state = "the newest state" if self.given.to == "latest" else f"as of {self.given.to}"
+        state = "the newest state" if self.given.target_text == "latest" else f"as of {self.given.target_text}"
         yield "database", f"{state}, into {self.into or self.settings.folder}, on port {self.port}"
         for name, path in self._sets:
             yield "files", f"{name}: {path}" if path.startswith("/") else f"{name}: into a folder next to the database"
@@ -97,8 +97,8 @@ class PlanView:
 
     def _warnings(self) -> Iterator[str]:
         plan = self.plan
-        if self.given.to != "latest":
-            yield f"What was saved after {self.given.to} is left out. The stores keep it for a later look."
+        if self.given.target_text != "latest":
+            yield f"What was saved after {self.given.target_text} is left out. The stores keep it for a later look."
         if plan.needs_repository:
             yield (
                 f"This system's lists of packages have no PostgreSQL {plan.server.major}. If an update does not add "

@@ -15,5 +15,8 @@ temporary database (version_table.py). choice.py decides which version of each p
 explains why that keeps the promise. set_stores.py verifies the content, and protect/files/restoring/files_restore.py
 writes it.
 
+**Damage.** replacements.py finds which content has replaced which, content_reader.py reads it, and content.py decides
+whether it is ciphertext.
+
 **Upkeep.** compaction.py writes a new manifest, and decides what prune may delete.
 """

@@ -1,0 +1,1 @@
+"""Attachments of real types, and the programs that encrypt them."""
