@@ -131,6 +131,29 @@ async def test_a_trim_keeps_the_receipt_of_a_store_that_lags(here):
     assert slot_key(1, 2) not in here.stores["S2"].objects
 
 
+async def test_a_trim_lists_from_the_lowest_entry_that_the_last_one_has_found(here, monkeypatch):
+    leading, starts, listed_after = here.leading, {}, []
+    list_page = Server.list
+
+    async def noting(store, prefix, *, after="", **options):
+        if store is here.stores["S2"] and prefix.startswith("log"):
+            listed_after.append(after)
+        return await list_page(store, prefix, after=after, **options)
+
+    async def write_and_trim(receipts):
+        await here.write(leading, 2 * SEGMENT)
+        await leading._driver.run(trim(leading.scope, (), 1, leading.appender.covered, receipts, starts))
+        return leading.appender.covered[1]
+
+    monkeypatch.setattr(Server, "list", noting)
+    first = await write_and_trim({"S1": slot_key(1, 2)})
+    await write_and_trim({"S1": slot_key(1, 2)})
+    last = await write_and_trim({})
+    assert listed_after == ["", slot_key(1, 0), slot_key(1, first - 1)]
+    for store in here.stores.values():
+        assert [key for key in store.objects if slot_key(1, 0) < key < slot_key(1, last)] == []
+
+
 @pytest.mark.parametrize("names", [NAMES, ("S2", "S3", "S1")])
 async def test_a_beacon_shows_the_roll_back_under_any_name(here, names, monkeypatch):
     here.stores["S1"].restart(here.image)

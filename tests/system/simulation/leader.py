@@ -142,6 +142,7 @@ class Leader(Client):
         self._reported = 0
         self._trimming = False
         self._trimmed: tuple[int, int] | None = None
+        self._trim_starts: trim.ListingStarts = {}
         self._poll_at = -1.0
         self._progress = run.world.now
         self.execute(self._lead(), lambda _: None, self._stop)
@@ -335,7 +336,8 @@ class Leader(Client):
         def finished(_: object) -> None:
             self._trimming = False
 
-        self.execute(trim.trim(self.appender._scope, spans, self.epoch, covered), finished, self._stop)
+        trimming = trim.trim(self.appender._scope, spans, self.epoch, covered, starts=self._trim_starts)
+        self.execute(trimming, finished, self._stop)
 
     def _check_members(self) -> None:
         """Drops the members that have another incarnation or no format object: they have lost their data."""

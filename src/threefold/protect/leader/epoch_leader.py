@@ -24,7 +24,7 @@ from threefold.protect.leader.spool_manager import SpoolManager
 from threefold.protect.leader.stream import STATUS_PERIOD_S
 from threefold.protect.leader.voters import Voters, joining_store
 from threefold.protect.primary.active_site import ActiveSite
-from threefold.storage.quorum.trim import trim
+from threefold.storage.quorum.trim import ListingStarts, trim
 
 # The longest epoch. Segments can be pruned only before the first byte of the newest epoch
 # (upkeep/prune/reachability.py).
@@ -56,6 +56,7 @@ class Leader:
             self._watch.on_state = self.epoch.stream.observe
         self.beacon = LeaderBeacon(deps, self.epoch, active, self._voters, self._watch)
         self._trimmed: tuple[int, int] | None = None
+        self._trim_starts: ListingStarts = {}
 
     async def lead(self, work: Coroutine[None, None, None], left: Callable[[], bool]) -> None:
         """Run ``work``, normally the stream of WAL, and the background tasks until one of them ends the epoch.
@@ -193,7 +194,8 @@ class Leader:
                 spans = spans[-3:]
             self._trimmed = covered
             receipts = self.epoch.appender.receipts.last
-            await self.epoch.driver.run(trim(self.epoch.leadership.scope, spans, self.epoch.number, covered, receipts))
+            scope = self.epoch.leadership.scope
+            await self.epoch.driver.run(trim(scope, spans, self.epoch.number, covered, receipts, self._trim_starts))
 
     def _trim_again(self) -> None:
         """Make the next trim start from the oldest epoch again, after a store was filled.
@@ -201,6 +203,7 @@ class Leader:
         That store still has the entries that were trimmed while it was away.
         """
         self._trimmed = None
+        self._trim_starts = {}
 
 
 def _most_severe(group: BaseExceptionGroup) -> BaseException:

@@ -10,6 +10,10 @@ Never deleted:
 The keys to delete come from a listing, which also gives the size of each object. Seals are recognised by their size: no
 other object has it, and objects never change.
 
+A bucket with versions has to pass a delete marker for each trimmed entry, which can take longer than a listing may. So
+a leader's next listing begins at the lowest entry that the last one has found. A copy that arrives below it stays until
+the next epoch, or until a store is filled.
+
 A bundle is deleted when all its entries are in segments.
 
 A delayed delete may remove a seal that a take-over has put into the emptied slot. That seal is not needed: the slot's
@@ -29,16 +33,26 @@ from threefold.storage.stores.store import Page
 
 _MIN_SLOT_ZEROS = 3
 
+# By store and epoch, the slot at which the next trim begins its listing.
+ListingStarts = dict[tuple[str, int], int]
+
 
 def trim(
-    scope: Scope, spans: History, epoch: int, covered: tuple[int, int], receipts: Mapping[str, str] | None = None
+    scope: Scope,
+    spans: History,
+    epoch: int,
+    covered: tuple[int, int],
+    receipts: Mapping[str, str] | None = None,
+    starts: ListingStarts | None = None,
 ) -> Procedure[int]:
     """Delete the entries below ``covered``, an (epoch, slot) up to which segments on two stores have the WAL.
 
     ``spans`` are the epochs before ``epoch``, which is the current one. Slots after the last one of an older epoch are
     kept: they contain seals, or entries that are not part of the log. So is the key that ``receipts`` has for a store.
+    ``starts`` is updated for the next trim.
     Returns the number of entries whose deletion was requested, added up over the stores.
     """
+    starts = {} if starts is None else starts
     covered_epoch, covered_slot = covered
     epochs = [span.epoch for span in spans] + [epoch]
     last_slots = {span.epoch: span.last_slot for span in spans}
@@ -56,17 +70,19 @@ def trim(
             below_bundle = below // scope.bundle_slots + 1  # the epoch's last, incomplete bundle is covered too
         for store in scope.stores:
             receipt = (receipts or {}).get(store, "")
-            requested += yield from _trim_epoch(store, lower, first, below, receipt)
+            requested += yield from _trim_epoch(store, lower, first, below, receipt, starts)
             yield from _trim_bundles(store, lower, below_bundle, below, receipt)
     return requested
 
 
-def _trim_epoch(store: str, epoch: int, first: int, below: int, receipt: str) -> Procedure[int]:
+def _trim_epoch(store: str, epoch: int, first: int, below: int, receipt: str, starts: ListingStarts) -> Procedure[int]:
     """Delete the entries in the slots [first, below) of one epoch on one store, and keep the seals and the receipt.
 
     Returns the number of entries whose deletion was requested.
     """
-    after = ""
+    start = starts.get((store, epoch), 0)
+    after = object_keys.slot_key(epoch, start - 1) if start else ""
+    lowest = below
     requested = 0
     while True:
         answers: Answers = yield FanOut((List(store, object_keys.log_prefix(epoch), after),))
@@ -74,12 +90,14 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int, receipt: str) ->
         if not isinstance(page, Page) or not page.objects:
             return requested
         slots = [(object_keys.last_number(listed.key), listed) for listed in page.objects]
-        covered_keys = tuple(
-            listed.key
+        entries = {
+            listed.key: slot
             for slot, listed in slots
-            if slot is not None and first <= slot < below and listed.size > SEAL_BYTES and listed.key != receipt
-        )
-        if covered_keys:
+            if slot is not None and first <= slot < below and listed.size > SEAL_BYTES
+        }
+        if entries:  # the next trim finds them again if the delete fails, or if one is a receipt
+            lowest = starts[store, epoch] = min(lowest, *entries.values())
+        if covered_keys := tuple(key for key in entries if key != receipt):
             requested += len(covered_keys)
             yield FanOut((Delete(store, covered_keys),))
         after = page.objects[-1].key
