@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 import tempfile
+import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -26,7 +27,10 @@ from threefold.settings.sections.sections import Settings
 # While this file exists, the server's package creates no cluster, which would take the port (pg_createcluster(1)).
 # It also shows that an installation was interrupted.
 _NO_CLUSTER: Final = Path("/etc/postgresql-common/createcluster.d/threefold-recover.conf")
-_APT_SETTINGS: Final = 'DPkg::Lock::Timeout "900";\n'  # a new server often installs its updates just now
+_LOCK_TIMEOUT_S: Final = 900  # a new server often installs its updates just now
+_APT_SETTINGS: Final = f'DPkg::Lock::Timeout "{_LOCK_TIMEOUT_S}";\n'
+_LOCKED: Final = "Could not get lock"
+_LOCK_PAUSE_S: Final = 1
 _SHOWN_LINES: Final = 4
 
 
@@ -80,8 +84,8 @@ def install_packages(settings: Settings, server: ServerFacts, note: Callable[[st
     """
     if not missing_packages(settings, server):
         return
-    note("reading the lists of packages")
-    _run("dpkg --configure -a; apt-get update")  # neither has to succeed for the installation to work
+    _run("dpkg --configure -a")  # neither step has to succeed for the installation to work
+    update_lists(note)
     _NO_CLUSTER.parent.mkdir(parents=True, exist_ok=True)
     _NO_CLUSTER.write_text("create_main_cluster = false\n")
     failures: dict[MachineNeed, str] = {}
@@ -97,6 +101,17 @@ def install_packages(settings: Settings, server: ServerFacts, note: Callable[[st
             _NO_CLUSTER.unlink()
             raise _not_installed(server.major, failures[need])
     _NO_CLUSTER.unlink()
+
+
+def update_lists(note: Callable[[str], None]) -> None:
+    """Read the lists of packages, after another program has ended doing so. apt does not wait for that lock."""
+    note("reading the lists of packages")
+    for attempt in range(_LOCK_TIMEOUT_S // _LOCK_PAUSE_S):
+        if _LOCKED not in _run("LC_ALL=C apt-get update"):
+            return
+        if attempt == 0:
+            note("waiting for another program that is reading the lists of packages")
+        time.sleep(_LOCK_PAUSE_S)
 
 
 def _not_installed(major: int, reason: str) -> ThreefoldError:
