@@ -151,6 +151,10 @@ def test_an_authority_that_only_this_machine_trusts_is_printed(tmp_path: Path, m
     assert all(each in page for each in ("ca_file=/own.pem", '--volume "$PWD/own.pem:/own.pem"'))
 
 
+def test_the_processor_is_named(tmp_path: Path) -> None:
+    assert re.search(r"Linux with systemd on (x86-64|ARM64)", _page(_settings(tmp_path)))
+
+
 def test_the_account_at_azure_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ACCOUNT", "acmedr")
     assert "storage account acmedr" in _page(_settings(tmp_path, {"url": "az://one", "access_key_id": "env:ACCOUNT"}))

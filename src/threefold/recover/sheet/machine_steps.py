@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 from typing import Final
@@ -24,7 +25,7 @@ from threefold.settings.sections.sections import Settings
 
 IN_COMPOSE_HOWTO: Final = "With the file of docs/howto/docker-compose.md"
 _SERVICE: Final = re.compile(r"(?!localhost$)[A-Za-z][\w-]*")
-_PACKAGE_LISTS: Final = MachineNeed("Linux with systemd. These commands are for Debian and Ubuntu", "apt-get update")
+_PROCESSORS: Final = {"x86_64": "x86-64 (not ARM)", "aarch64": "ARM64"}
 _APPLICATION_FIRST: Final = MachineNeed("The application, installed but stopped: its user must exist to own its files")
 _FREE_PORT: Final = MachineNeed(
     "A free port 5432. Debian and Ubuntu would create an empty server on it, unless you first type",
@@ -74,13 +75,20 @@ def needs_of(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
 
 def _of_host(settings: Settings, facts: ServerFacts) -> list[MachineNeed]:
     programs, *others = facts.needs
-    needs = [_PACKAGE_LISTS, _threefold()]
+    needs = [_linux(), _threefold()]
     if port_of(settings) == "5432":
         needs.append(_FREE_PORT)
     needs += [programs, _OTHER_VERSIONS, *others]
     if settings.files:
         needs.append(_APPLICATION_FIRST)
     return needs
+
+
+def _linux() -> MachineNeed:
+    """Name this machine's processor, for which its package and the database's files were made."""
+    machine = os.uname().machine
+    what = f"Linux with systemd on {_PROCESSORS.get(machine, machine)}. These commands are for Debian and Ubuntu"
+    return MachineNeed(what, "apt-get update")
 
 
 def _threefold() -> MachineNeed:
