@@ -52,6 +52,19 @@ def test_the_refusal_has_the_steps(tmp_path: Path, command: str) -> None:
     assert f"threefold up {tmp_path}/dr2 --admin boss" in error["hint"]
 
 
+@pytest.mark.parametrize(
+    ("text", "reason"), [("a = " + "[" * 5000, "nested brackets"), ("", "larger than 1 MiB")], ids=range(2)
+)
+def test_another_file_is_refused_without_reading_all_of_it(tmp_path: Path, text: str, reason: str) -> None:
+    with (tmp_path / "crm.dump").open("w") as file:
+        file.write(text)
+        file.truncate(len(text) or 1 << 40)
+
+    done = threefold("status", "--config", "crm.dump", "--json", cwd=tmp_path)
+
+    assert reason in last_line(done)["error"]
+
+
 def test_the_refused_commands_exist_and_the_readers_stay() -> None:
     commands = {f"{verb} {each}" for verb in _GROUPS for each in commands_of(verb)}
     assert commands.union(_VERBS) >= _NEED_THE_PRESENT

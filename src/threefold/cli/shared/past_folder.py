@@ -5,11 +5,12 @@ Such a folder has the keys that an attacker has seen, and its stores are read-on
 
 from __future__ import annotations
 
-import tomllib
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.parsing.text_file import read_text
+from threefold.kernel.parsing.toml_text import parse_toml
 
 # A verb stands for all its subcommands. `service install` finds its settings itself, and then calls `refuse_past`.
 _NEED_THE_PRESENT: Final = frozenset(
@@ -51,6 +52,6 @@ def refuse_past(config: Path) -> None:
 def _has_as_of(config: Path) -> bool:
     """Look for the setting without validating the file. The command itself reports a file that it cannot read."""
     try:
-        return "as_of" in tomllib.loads(config.read_text(encoding="utf-8-sig"))["system"]
-    except (OSError, ValueError, KeyError, TypeError):
+        return "as_of" in parse_toml(read_text(config), str(config))["system"]
+    except (BadInput, KeyError, TypeError):
         return False

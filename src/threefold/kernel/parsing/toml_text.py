@@ -36,6 +36,8 @@ def parse_toml(text: str, name: str, *, hint: str = "") -> dict[str, Any]:
         raise BadInput(f"{name} is not valid TOML: {error}", hint=hint) from None
     except ValueError:  # Python's limit for the digits of an integer
         raise BadInput(f"{name} has a number with too many digits", hint="write a smaller number") from None
+    except RecursionError:
+        raise BadInput(f"{name} has too many nested brackets", hint="check the path: is this another file?") from None
 
 
 def _cause(line: str) -> tuple[str, str] | None:
