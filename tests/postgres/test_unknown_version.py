@@ -32,7 +32,7 @@ from threefold.storage.vault.manifest import snapshot_key
 WRITES = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text, (SELECT count(*) FROM pg_replication_slots)"
 OTHER_MAGIC = """from dataclasses import replace
 from threefold.kernel.postgres_versions import FORMATS
-FORMATS[19] = replace(FORMATS[19], wal_magic=0xD1FF)
+FORMATS[19] = replace(FORMATS[19], candidate="rc1", wal_magic=0xD1FF)
 """
 
 
@@ -116,7 +116,8 @@ async def test_init_refuses_a_server_of_version_20(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_init_compares_the_formats_of_a_release_candidate(tmp_path: Path, monkeypatch) -> None:
     """The table of formats is changed, so that the real server and programs differ from it."""
-    known, programs = FORMATS[19], binaries(19)
+    known, programs = replace(FORMATS[19], candidate="rc1"), binaries(19)
+    monkeypatch.setitem(FORMATS, 19, known)
     monkeypatch.setenv("PATH", path_entry(programs.bin_dir), prepend=os.pathsep)
     await require_known_programs(programs)
     async with cluster(19) as primary:

@@ -43,7 +43,6 @@ _19: Final = replace(
     major=19,
     wal_magic=0xD122,
     control_version=1905,
-    candidate="rc1",
     overwrite_flag=0x4,
     checkpoint_next_xid_at=32,
     checkpoint_time_at=72,
