@@ -230,11 +230,18 @@ class KeepingMinio(Server):
         assert done.returncode == 0, done.stderr
 
 
-def tutorial_bucket(bucket: str = "acme-dr", prefix: str = "crm/crm") -> tuple[dict[str, Any], dict[str, Any]]:
+def tutorial_documents(bucket: str = "acme-dr", prefix: str = "crm/crm") -> tuple[dict[str, Any], dict[str, Any]]:
     """The lifecycle rules and the key's policy as the tutorial prints them, for a system below ``prefix``."""
     section = _TUTORIAL.read_text().partition("Create the bucket\n")[2]
     section = section.replace("acme-dr", bucket).replace("crm/crm/", f"{prefix}/")
     rules, policy = map(json.loads, re.findall(r"```json\n(.*?)```", section, re.DOTALL))
+    return rules, policy
+
+
+def tutorial_bucket(bucket: str = "acme-dr", prefix: str = "crm/crm") -> tuple[dict[str, Any], dict[str, Any]]:
+    """The tutorial's rules and policy for a product other than AWS: without the policy's last statement."""
+    rules, policy = tutorial_documents(bucket, prefix)
+    policy["Statement"].pop()
     return rules, policy
 
 

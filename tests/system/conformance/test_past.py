@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -14,11 +15,12 @@ import pytest
 from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
 from tests.support.storage.store_servers import KeepingMinio, keeping_minio, minio, tutorial_bucket
+from tests.support.storage.versioned_bucket import versioned_bucket
 from tests.support.waiting import until
 from threefold.cli.shared.attack_warning import showing_traces
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores import bucket_versions
-from threefold.storage.stores.address import StoreConfig
+from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.open_store import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, Unknown, list_pages
 
@@ -102,13 +104,34 @@ async def test_the_view_of_a_bucket_enters_no_folder_that_an_attacker_has_nested
     await store.create("packs/" + "a/" * 100 + "b", b"")
     listed = []
     page = bucket_versions.BucketVersions._page
-    monkeypatch.setattr(bucket_versions.BucketVersions, "_page", lambda *given: listed.append(given[1]) or page(*given))
+
+    def noting(versions, prefix, *more, **options):
+        listed.append(prefix)
+        return page(versions, prefix, *more, **options)
+
+    monkeypatch.setattr(bucket_versions.BucketVersions, "_page", noting)
 
     past = open_store(replace(bucket.config, as_of=await quiet_moment()))
     assert [each.key for each in (await past.list("")).objects] == ["format"]
     assert "packs/a/" not in listed
     await past.close()
     await store.close()
+
+
+async def test_a_real_multipart_upload_is_told_from_a_large_object(monkeypatch):
+    monkeypatch.setattr(bucket_versions, "MAX_ENTERED_FOLDERS", 1)  # the flat listing too
+    keys, large = ["wal/00000001/0000000001", "wal/00000002/0000000002"], os.urandom(17 << 20)
+    with versioned_bucket() as bucket:
+        config = bucket.config("parts")
+        store, place = open_store(config), location_of(config)
+        for key in ("format", *keys):
+            await store.create(key, large)
+        bucket.s3.upload_fileobj(io.BytesIO(bytes(len(large))), place.bucket, f"{place.prefix}/{keys[0]}")
+        past = open_store(replace(config, as_of=SystemClock().now() + timedelta(minutes=1)))
+        assert [each.key for each in (await past.list("wal")).objects] == keys
+        assert await past.read(keys[0], length=100) == large[:100]
+        await past.close()
+        await store.close()
 
 
 async def test_a_search_warns_of_what_a_bucket_cannot_tell(bucket):

@@ -9,26 +9,34 @@ Unlike an `ObjectStore`, this class repeats failed requests, and then raises an 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+import re
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
+from itertools import count
 from typing import Final, TypeVar
 from urllib.parse import quote, unquote_plus
 from xml.etree import ElementTree as ET
 
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.network.http_client import Response
+from threefold.kernel.output.notes import Waiting
 from threefold.storage.kinds import leads_to_objects
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import signed_requests
+from threefold.storage.stores.connecting.caller import CALLER
 from threefold.storage.stores.failures import NO_STORE, RequestFailure, of_status
 from threefold.storage.stores.keeping import LifecycleRule, kept_days, parse_rules
-from threefold.storage.stores.object_version import History, ObjectVersion
+from threefold.storage.stores.object_version import History, ObjectVersion, with_true_dates
 from threefold.storage.stores.s3_lock import S3Locks
 
 T = TypeVar("T")
 
 PAGE_VERSIONS: Final = 1000
+MAX_ENTERED_FOLDERS: Final = 500  # by one walk. Each costs a request, and an attacker adds 1,000 with one
+PAGES_PER_NOTE: Final = 100
+_PART_COUNT: Final = re.compile(r"-\d+\W*$")  # ends the ETag of a multipart upload
 _MAX_PAGE_BYTES: Final = 16 * 2**20
 _MAX_ERROR_BYTES: Final = 65536
 _PAUSES_S: Final = (0.2, 1.0, 3.0)
@@ -75,11 +83,12 @@ class RequestFailed(Unavailable, kind="Unavailable"):
 class BucketFolder:
     """The objects and the subfolders directly below a prefix of a bucket, sorted by key.
 
-    The names in ``folders`` are whole prefixes, and end with "/".
+    The names in ``folders`` are whole prefixes, and end with "/". All names before ``reached`` have been listed.
     """
 
     histories: list[History] = field(default_factory=list)
     folders: list[str] = field(default_factory=list)
+    reached: str = ""
 
 
 class BucketVersions:
@@ -88,8 +97,8 @@ class BucketVersions:
     All methods raise RequestFailed if a request fails after its retries.
     """
 
-    def __init__(self, config: StoreConfig, *, retries: bool = True) -> None:
-        """Prepare signed requests to the store, without connecting.
+    def __init__(self, config: StoreConfig, *, retries: bool = True, until: datetime | None = None) -> None:
+        """Prepare signed requests to the store, without connecting. Listings omit the versions from ``until`` on.
 
         Raises BadInput for invalid settings, NoVersions for Azure and Google, and Unavailable if the settings allow no
         signed request.
@@ -105,6 +114,8 @@ class BucketVersions:
                 f"{config.name}_SECRET), and add its address to NO_PROXY",
             )
         self.name = config.name
+        self.pages = 0  # of listings, received so far
+        self._until = until
         self._client: S3Locks = client
         self._root = f"{place.prefix}/" if place.prefix else ""
         self._timeout_s = config.bulk_timeout
@@ -126,34 +137,63 @@ class BucketVersions:
     ) -> AsyncGenerator[History]:
         """Yield the histories in and below a folder whose keys follow ``after``, in their order.
 
-        It lists only as far as the caller reads, and leaves out the folders that are ``skipped``. It enters no folder
-        that Threefold cannot have written, because an attacker can nest hundreds.
+        It lists only as far as the caller reads, and leaves out the folders that are ``skipped``. It also leaves out
+        what only an attacker can add: versions with a false date, and names that have nothing but delete markers.
         """
+        async with aclosing(self._walk(prefix, after, skipped, set())) as histories:
+            async for listed in histories:
+                history = with_true_dates(listed)
+                if not all(each.is_marker for each in history):
+                    yield history
+
+    async def _walk(
+        self, prefix: str, after: str, skipped: Callable[[str], bool], entered: set[str]
+    ) -> AsyncGenerator[History]:
+        """Yield all histories for `walk`. It enters no folder that Threefold cannot have written."""
+        entered.add(prefix)
         name, slash, _ = after.removeprefix(prefix).partition("/")
         around = prefix + name + slash if slash and after.startswith(prefix) else ""
         if around and not skipped(around):
-            async for history in self.walk(around, after=after, skipped=skipped):
+            async for history in self._walk(around, after, skipped, entered):
                 yield history
 
-        visited = {prefix, around}
         async for part in self._parts(prefix, after if after > prefix else ""):
             histories = {each[0].key: each for each in part.histories}
             for key in sorted([*histories, *part.folders]):
                 if key in histories:
                     yield histories[key]
-                elif key > after and key not in visited and leads_to_objects(key[:-1]) and not skipped(key):
-                    visited.add(key)
-                    async for history in self.walk(key, skipped=skipped):
+                elif key > after and key not in entered and leads_to_objects(key[:-1]) and not skipped(key):
+                    is_flat = len(entered) >= MAX_ENTERED_FOLDERS
+                    deeper = self._rest(prefix, key, skipped) if is_flat else self._walk(key, "", skipped, entered)
+                    async for history in deeper:
                         yield history
+                    if is_flat:
+                        return
 
-    async def _parts(self, prefix: str, after: str) -> AsyncIterator[BucketFolder]:
-        """Yield a folder page by page. The last key of a page waits for the next one, which can have more of it."""
+    async def _rest(self, prefix: str, after: str, skipped: Callable[[str], bool]) -> AsyncGenerator[History]:
+        """Yield what `_walk` would yield after a name, from one listing of all folders."""
+        async for part in self._parts(prefix, after, is_flat=True):
+            for history in part.histories:
+                folder = history[0].key.rpartition("/")[0]
+                if leads_to_objects(folder) and not skipped(f"{folder}/"):
+                    yield history
+
+    async def _parts(self, prefix: str, after: str, *, is_flat: bool = False) -> AsyncGenerator[BucketFolder]:
+        """Yield a folder page by page. The last key of a page waits for the next one, which can have more of it.
+
+        A listing that ``is_flat`` has the keys of all deeper folders too.
+        """
         versions: dict[str, dict[str, ObjectVersion]] = {}
         markers = {"key-marker": self._root + after} if after else {}
-        while True:
-            page = await self._page(prefix, markers)
+        for pages in count(1):
+            page = await self._page(prefix, markers, is_flat=is_flat)
+            if pages % PAGES_PER_NOTE == 0:
+                listed = f"{pages * PAGE_VERSIONS:,} versions and delete markers"
+                CALLER.get().note(Waiting(f"{self.name} has listed {listed} in {prefix or '/'}"))
             for each in page.versions(self._root):
-                versions.setdefault(each.key, {})[each.id] = each
+                of_key = versions.setdefault(each.key, {})
+                if self._until is None or each.at < self._until:
+                    of_key[each.id] = each
             folders = [each.removeprefix(self._root) for each in page.folders()]
             following = page.next_markers()
             if following is not None and (not following or following == markers):
@@ -161,7 +201,9 @@ class BucketVersions:
 
             last = max([*versions, *folders], default="") if following else ""
             complete = [list(versions.pop(key).values()) for key in sorted(versions) if key != last]
-            yield BucketFolder([_oldest_first(each) for each in complete if each[0].key > after], folders)
+            yield BucketFolder(
+                [_oldest_first(each) for each in complete if each and each[0].key > after], folders, last
+            )
             if following is None:
                 return
             markers = following
@@ -181,7 +223,12 @@ class BucketVersions:
 
     async def history(self, key: str) -> History:
         """Return the versions of one key, the oldest first. The result is empty if the store does not know the key."""
-        return next((each for each in (await self.folder(key)).histories if each[0].key == key), ())
+        async with aclosing(self._parts(key, "")) as parts:
+            async for part in parts:
+                history = next((each for each in part.histories if each[0].key == key), ())
+                if history or part.reached > key:  # any number of longer names may follow
+                    return history
+        return ()
 
     async def complete_since(self, *, with_disabled: bool = False) -> datetime | None:
         """Return the earliest time whose versions the lifecycle rules still keep, or None if they set no limit.
@@ -276,9 +323,11 @@ class BucketVersions:
         """Write an object with the given extra headers, with retries, and return the store's response."""
         return await self._repeat("s3:PutObject", lambda: self._send("PUT", key, "", headers, body))
 
-    async def _page(self, prefix: str, markers: dict[str, str]) -> _Page:
+    async def _page(self, prefix: str, markers: dict[str, str], *, is_flat: bool = False) -> _Page:
         """Fetch one page of the listing of versions below ``prefix``, from the position that ``markers`` names."""
-        terms = {"versions": "", "prefix": self._root + prefix, "delimiter": "/", "encoding-type": "url"}
+        terms = {"versions": "", "prefix": self._root + prefix, "encoding-type": "url"}
+        if not is_flat:
+            terms["delimiter"] = "/"
         query = _query(terms | {"max-keys": str(PAGE_VERSIONS)} | markers)
 
         async def request() -> _Page | RequestFailure:
@@ -288,7 +337,9 @@ class BucketVersions:
                 raise NoVersions("it keeps no versions, so a delete of a locked object fails and hides nothing")
             return answer if isinstance(answer, RequestFailure) else _Page.parse(answer.body)
 
-        return await self._repeat("s3:ListBucketVersions", request)
+        page = await self._repeat("s3:ListBucketVersions", request)
+        self.pages += 1
+        return page
 
     async def _send(
         self, method: str, key: str | None, query: str, headers: dict[str, str], body: bytes = b"", max_bytes: int = 0
@@ -357,6 +408,7 @@ class _Page:
                     size=int(each.findtext("{*}Size") or 0),
                     is_marker=kind == "DeleteMarker",
                     is_current=each.findtext("{*}IsLatest") == "true",
+                    is_multipart=bool(_PART_COUNT.search(each.findtext("{*}ETag", ""))),
                 )
 
     def folders(self) -> list[str]:

@@ -25,6 +25,11 @@ DEFAULT_PERIOD: Final = timedelta(days=14)
 GUIDE: Final = "docs/tutorial/install.md#4-create-the-bucket"
 _POLICY_HINT: Final = f"give its key only the policy of {GUIDE}"
 _RULES_HINT: Final = f"give the bucket only the lifecycle rules of {GUIDE}"
+_DENY_UPLOADS: Final = (
+    '{"Effect": "Deny", "Resource": "arn:aws:s3:::BUCKET/*", "Action": "s3:PutObject", '
+    '"Condition": {"Bool": {"s3:ObjectCreationOperation": "false"}}}'
+)
+_END_UPLOADS: Final = '"AbortIncompleteMultipartUpload": {"DaysAfterInitiation": 1}'
 _BEACONS: Final = "beacons"
 _NOT_FOR_RECOVERY: Final = frozenset({_BEACONS, "probe"})
 
@@ -59,6 +64,7 @@ class LifecycleRule:
     prefix: str
     version_days: int | None  # after which it removes an old version
     expires_objects: bool  # whether it also deletes current objects
+    ends_uploads: bool  # whether it ends unfinished multipart uploads
 
     def covers(self, folder: str) -> bool:
         """Return whether the rule applies to any key that begins with ``folder``."""
@@ -75,6 +81,9 @@ class BucketAnswers:
     reads_versions: bool
     rules: tuple[LifecycleRule, ...] | None  # None if they cannot be read
     is_minio: bool = False
+    is_aws: bool = False
+    begins_uploads: bool = False  # the key may begin a multipart upload
+    bucket: str = "BUCKET"
 
 
 def parse_rules(document: bytes, *, with_disabled: bool = False) -> tuple[LifecycleRule, ...] | None:
@@ -102,6 +111,7 @@ def _rule(element: ET.Element) -> LifecycleRule:
         prefix="".join(each.text or "" for each in element.findall(".//{*}Prefix")),
         version_days=min(days, default=None),
         expires_objects=age > 0 or bool(element.findtext("{*}Expiration/{*}Date")),
+        ends_uploads=bool(element.findtext("{*}AbortIncompleteMultipartUpload/{*}DaysAfterInitiation")),
     )
 
 
@@ -167,6 +177,9 @@ def _remark(found: BucketAnswers, period: timedelta | None) -> tuple[str, str]:
         return "keeps old versions forever, so it grows without limit", _RULES_HINT
     if not found.reads_versions:
         return "keeps old versions, but a recovery needs another key to read them", _POLICY_HINT
+    if missing := _against_uploads(found, found.rules):
+        harm = "make them expire early with a multipart upload" if found.is_aws else "leave unfinished uploads forever"
+        return f"keeps old versions, but this site's key can {harm}", f"add {', and '.join(missing)} ({GUIDE})"
 
     folder = f"{found.root}{_BEACONS}/"
     of_beacons = [rule.version_days for rule in found.rules if folder.startswith(rule.prefix)]
@@ -177,3 +190,19 @@ def _remark(found: BucketAnswers, period: timedelta | None) -> tuple[str, str]:
         why = "keeps what is deleted or overwritten, but MinIO's own requests let this site's key forge versions"
         return why, "rely on the other two stores against an attack (docs/howto/stores/README.md#minio)"
     return "", ""
+
+
+def _against_uploads(found: BucketAnswers, rules: Iterable[LifecycleRule]) -> list[str]:
+    """Return what the bucket lacks against multipart uploads, as far as its provider offers them.
+
+    AWS dates a version by its upload's beginning, and counts the days of the previous version from that date. Only AWS
+    can deny such uploads. MinIO ignores the rule, and ends unfinished uploads by itself.
+    """
+    if not found.begins_uploads or found.is_minio:
+        return []
+    changes = []
+    if found.is_aws:
+        changes.append(f"{_DENY_UPLOADS.replace('BUCKET', found.bucket)} to the statements of the key's policy")
+    if not any(each.ends_uploads and found.root.startswith(each.prefix) for each in rules):
+        changes.append(f"{_END_UPLOADS} to the first lifecycle rule")
+    return changes

@@ -18,7 +18,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.network.authorities import UnusableAuthorities
 from threefold.kernel.network.http_client import Response
 from threefold.storage.room import ROOM_HEADER
-from threefold.storage.stores.address import StoreConfig, location_of
+from threefold.storage.stores.address import StoreConfig, StoreLocation, location_of
 from threefold.storage.stores.clients import signed_requests
 from threefold.storage.stores.failures import RequestFailure, of_status
 from threefold.storage.stores.keeping import (
@@ -39,6 +39,7 @@ _KEY: Final = "probe/keeping/version"  # always the same, so that interrupted pr
 _BODY: Final = b"<> Threefold tests what this key may do. This is no valid document.\n"
 _OFTEN_WRITTEN: Final = "beacons/leader"
 _VERSION_ID: Final = re.compile(rb"<VersionId>(?!null<)[^<]")
+_UPLOAD_ID: Final = re.compile(rb"<UploadId>([^<]+)<")
 _TIMEOUT_S: Final = 10.0
 _MAX_RULES_BYTES: Final = 2**20
 # MinIO removes all versions for this header, and asks only for s3:DeleteObject. Other stores ignore it.
@@ -104,7 +105,7 @@ def _probe_of(config: StoreConfig) -> _BucketProbe | None:
     """Return the probe of an S3 bucket, or None if its settings allow no signed requests."""
     place = location_of(config)
     client = signed_requests(config, place)
-    return _BucketProbe(config.name, client, f"{place.prefix}/" if place.prefix else "") if client else None
+    return _BucketProbe(config.name, client, place) if client else None
 
 
 class _NoAnswer(Exception):
@@ -116,13 +117,14 @@ class _NoAnswer(Exception):
 
 
 class _BucketProbe:
-    """The requests to one S3 bucket, whose keys begin with ``root``. All methods raise `_NoAnswer`."""
+    """The requests to one S3 bucket. All methods raise `_NoAnswer`."""
 
-    def __init__(self, store: str, client: S3Locks, root: str) -> None:
+    def __init__(self, store: str, client: S3Locks, place: StoreLocation) -> None:
         self._store = store
         self._client = client
-        self._root = root
-        self._key = root + _KEY
+        self._bucket = place.bucket
+        self._root = f"{place.prefix}/" if place.prefix else ""
+        self._key = self._root + _KEY
 
     async def run(self) -> Keeping:
         """Write and delete the test object, and find out whether its version stays and what could remove it."""
@@ -150,6 +152,9 @@ class _BucketProbe:
             reads_versions=isinstance(read, Response) and isinstance(listed, Response),
             rules=await self._rules(),
             is_minio=is_minio,
+            is_aws=written.headers.get("server") == "AmazonS3",
+            begins_uploads=not is_minio and await self._begins_uploads(),
+            bucket=self._bucket,
         )
         return judge_bucket(self._store, found)
 
@@ -185,6 +190,14 @@ class _BucketProbe:
         if isinstance(answer, RequestFailure) and answer.code in _REFUSALS:
             return Right.DENIED
         return Right.GRANTED if authorises_first else Right.UNCLEAR
+
+    async def _begins_uploads(self) -> bool:
+        """Try to begin a multipart upload, and end it. AWS lets the key that has begun one end it."""
+        answer = await self._send("POST", self._key, "uploads=")
+        upload = _UPLOAD_ID.search(answer.body) if isinstance(answer, Response) else None
+        if upload:
+            await self._send("DELETE", self._key, f"uploadId={quote(upload[1], safe='-._~')}")
+        return upload is not None
 
     async def _rules(self) -> tuple[LifecycleRule, ...] | None:
         """Return the bucket's lifecycle rules, or None if the key cannot read them."""

@@ -17,6 +17,7 @@ class ObjectVersion:
     size: int = 0
     is_marker: bool = False
     is_current: bool = False
+    is_multipart: bool = False  # then ``at`` may be the beginning of an upload that has ended weeks later
 
 
 # The versions of one key, the oldest first. The last one is the current one.
@@ -32,6 +33,16 @@ DELETION_MARGIN: Final = timedelta(minutes=15)
 # that a shown object names, and each chunk is checked against its name.
 _PACK_PREFIXES: Final = ("packs/", "files/packs/")
 _WITHDRAWAL: Final = timedelta(minutes=1)
+
+
+def with_true_dates(history: History) -> History:
+    """Leave out the versions that came by a multipart upload, because AWS dates them by the upload's beginning.
+
+    Threefold sends no such upload. A tool that copies a bucket does, so a pack's first version stays. It can change
+    nothing, as a late pack cannot.
+    """
+    trusted = 1 if history and history[0].key.startswith(_PACK_PREFIXES) else 0
+    return history[:trusted] + tuple(each for each in history[trusted:] if not each.is_multipart)
 
 
 def version_as_of(history: History, moment: datetime, margin: timedelta = DELETION_MARGIN) -> ObjectVersion | None:

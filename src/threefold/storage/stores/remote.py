@@ -378,8 +378,8 @@ class RemoteStore:
         """Upload the object with obstore, and return None on success. ``mode`` is "create" or "overwrite"."""
 
         def put() -> Awaitable[Any]:
-            """Start the upload, which is a single request in the mode "create". A redirect calls this again."""
-            return obstore.put_async(self._client, f"{self._root}{key}", body, mode=mode)
+            """Start the upload as one request, because a bucket may deny parts. A redirect calls this again."""
+            return obstore.put_async(self._client, f"{self._root}{key}", body, mode=mode, use_multipart=False)
 
         answer = await self._send(self._timeout_for(len(body)), put, sent=len(body))
         return answer if isinstance(answer, RequestFailure) else None

@@ -10,7 +10,7 @@ other connections. Any answer shows that it works. If none arrives for `SILENCE_
 A request that ends before `LOOK_INTERVAL_S` costs a timer: no task, no system call, no request.
 
 The time limits of the stores' callers also grow when the line is the reason for a wait. Behind a router's queue of two
-seconds, no store answers within one. On a free line, they are ordinary time limits.
+seconds, no store answers within one. They stand still during `LIMITS.paused`. Otherwise, they are ordinary time limits.
 """
 
 from __future__ import annotations
@@ -207,6 +207,36 @@ class Deadline:
         return max(self._moved_at, self._held_up_at, in_proxy_until) + self._seconds + CONNECTIONS.allowance_s()
 
 
+class _Limits:
+    """Stops the time limits of the stores' callers during a long listing that they cannot do without."""
+
+    def __init__(self) -> None:
+        self.pauses = 0  # in progress
+        self._paused_s = 0.0
+        self._changed_at = 0.0
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Stop `line_timeout` and `paused_by_transfers` in the whole process. The listing must have its own limits."""
+        self._count(1)
+        try:
+            yield
+        finally:
+            self._count(-1)
+
+    def paused_s(self) -> float:
+        """Return for how long the limits have stood still in this process."""
+        return self._paused_s + (asyncio.get_running_loop().time() - self._changed_at if self.pauses else 0.0)
+
+    def _count(self, change: int) -> None:
+        self._paused_s = self.paused_s()
+        self._changed_at = asyncio.get_running_loop().time()
+        self.pauses += change
+
+
+LIMITS: Final = _Limits()
+
+
 @asynccontextmanager
 async def line_timeout(seconds: float | None, *, requests: int = 1) -> AsyncIterator[None]:
     """Raise TimeoutError after ``seconds``, plus the line's delay for this many small ``requests`` in a row."""
@@ -216,11 +246,12 @@ async def line_timeout(seconds: float | None, *, requests: int = 1) -> AsyncIter
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
     began = loop.time()
+    paused_before_s = LIMITS.paused_s()
 
     def look() -> None:
         """End the wait, unless the line explains it."""
         nonlocal timer
-        allowed_s = seconds + requests * CONNECTIONS.allowance_s()
+        allowed_s = seconds + requests * CONNECTIONS.allowance_s() + (LIMITS.paused_s() - paused_before_s)
         if CONNECTIONS.awaits_first_handshake():
             allowed_s = max(allowed_s, _FIRST_HANDSHAKE_S)
         left_s = began + allowed_s - loop.time()
@@ -246,15 +277,19 @@ def paused_by_transfers(limit: asyncio.Timeout) -> Iterator[None]:
     loop = asyncio.get_running_loop()
     timer: asyncio.TimerHandle
 
-    def look() -> None:
-        """Postpone the limit if bytes are flowing."""
+    def look(looked_at: float) -> None:
+        """Postpone the limit if bytes are flowing, or the limits are paused."""
         nonlocal timer
-        timer = loop.call_later(LOOK_INTERVAL_S, look)
+        timer = loop.call_later(LOOK_INTERVAL_S, look, loop.time())
         when = limit.when()
-        if when is not None and not limit.expired() and (CONNECTIONS.is_downloading() or CONNECTIONS.is_uploading()):
+        if when is None or limit.expired():
+            return
+        if LIMITS.pauses:  # reading pages makes this timer late, so the time that has passed counts
+            limit.reschedule(when + loop.time() - looked_at)
+        elif CONNECTIONS.is_downloading() or CONNECTIONS.is_uploading():
             limit.reschedule(when + LOOK_INTERVAL_S)
 
-    timer = loop.call_later(_LONG_WAIT_S, look)
+    timer = loop.call_later(_LONG_WAIT_S, look, loop.time())
     try:
         yield
     finally:
