@@ -129,7 +129,7 @@ async def test_a_real_multipart_upload_is_told_from_a_large_object(monkeypatch):
         bucket.s3.upload_fileobj(io.BytesIO(bytes(len(large))), place.bucket, f"{place.prefix}/{keys[0]}")
         past = open_store(replace(config, as_of=SystemClock().now() + timedelta(minutes=1)))
         assert [each.key for each in (await past.list("wal")).objects] == keys
-        assert await past.read(keys[0], length=100) == large[:100]
+        assert await past.read(keys[0], length=100) == large[:100], "the upload in parts is shown"
         await past.close()
         await store.close()
 
