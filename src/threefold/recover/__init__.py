@@ -9,7 +9,7 @@ three call the following steps, and each step is a package whose docstring descr
 3. `snapshot` and `wal` write the snapshot and the log into a `folder`. For `--reuse`, `reuse` does that instead.
 4. `server_settings` writes the server's configuration, with `postgresql_conf.py` and `conf_overrides.py`.
 5. `replay` starts PostgreSQL, and opens it when the log is replayed. A long log is fetched during its replay.
-6. `files` restores the application's files for the same moment.
+6. `files` restores the application's files for the same moment. After ransomware, `damage` finds their good versions.
 
 `recording_progress.py` collects the notes and the durations for the result.
 
@@ -30,7 +30,7 @@ The special cases add a few files each:
 The other packages and files serve the time before a recovery, or stand in for one:
 
 - `before` finds the systems and the moments that the stores have, and asks whether production still runs.
-- `attack` proposes a time before an attack, and restores the objects that an attacker has hidden.
+- `attack` proposes the times before an attack, for the stores and for the data, and restores hidden objects.
 - `estimate` says how long a recovery takes.
 - `sheet` writes the printed instructions for a recovery on a machine that has nothing.
 - `eject` exports a store as plain base backups and WAL files, which need no Threefold.

@@ -87,8 +87,16 @@ def _files_request(given: RecoverOptions, settings: Settings, folder: Path) -> F
     reuse = None
     if given.reuse:
         reuse = Reuse({each.name: each.exclude for each in settings.files}, settings.folder)
-    command = continuing_command(given, folder)
-    return FilesRequest(folder, given.files_into, given.production, reuse=reuse, owners=given.owners, command=command)
+    return FilesRequest(
+        folder,
+        given.files_into,
+        given.production,
+        reuse=reuse,
+        owners=given.owners,
+        command=continuing_command(given, folder),
+        versions=given.file_versions,
+        attacked=settings.system.as_of,
+    )
 
 
 def _folder(given: RecoverOptions) -> Path:

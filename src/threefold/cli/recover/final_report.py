@@ -13,6 +13,7 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
+from threefold.cli.recover.damage_view import verdict_after_damage
 from threefold.cli.recover.protection_steps import managed_steps, protection_steps
 from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps, placing_steps
 from threefold.cli.shared import terminal_format
@@ -26,6 +27,7 @@ from threefold.kernel.output.words import duration, size
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.postgres.server.pid_file import postmaster_of
 from threefold.protect.files.restoring.hold import on_lines
+from threefold.recover.files.files_request import RecoveredSet
 from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.clusters import debian_clusters
 from threefold.recover.point.verdict import Verdict
@@ -150,11 +152,11 @@ def loss_lines(verdict: Verdict) -> list[str]:
     return ["", label + escape(verdict.loss)] if verdict.loss else []
 
 
-def earlier_run_lines(marker: Marker) -> list[str]:
+def earlier_run_lines(marker: Marker, sets: Sequence[RecoveredSet] = (), *, is_latest: bool = False) -> list[str]:
     """Return the faulty indexes and the loss that an interrupted run has recorded, and may not have printed."""
     warnings = [f"[yellow]Warning:[/] {escape(each)}" for each in marker.index_warnings]
     verdict = _NO_VERDICT if marker.verdict is None else Verdict(**marker.verdict)
-    return [*warnings, *loss_lines(verdict)]
+    return [*warnings, *loss_lines(verdict_after_damage(verdict, sets, is_latest=is_latest))]
 
 
 def successor_line(done: RecoveryResult, *, is_named: bool) -> str:
@@ -181,6 +183,8 @@ def recovery_report(
     if as_of and order.is_latest and not recovery.verdict.is_warning:
         loss = f"The stores were read as they were at {iso_milliseconds(as_of)}, so later work is left out."
         recovery = replace(recovery, verdict=replace(recovery.verdict, loss=loss))
+    verdict = verdict_after_damage(recovery.verdict, files.sets, is_latest=order.is_latest)
+    recovery = replace(recovery, verdict=verdict)
     closed = _why_no_client(recovery, boot, reused=outcome.reused)
     steps = _server_steps(recovery, boot, is_closed=bool(closed))
     if is_protected:
@@ -289,7 +293,7 @@ def _successor_steps(order: RecoveryOrder, recovery: RecoveryResult, files: File
 
 def _files_report(order: RecoveryOrder, outcome: RecoveryOutcome, marker: Marker, *, is_protected: bool) -> Report:
     """Return the result of a run that has restored at most the files. ``marker`` is that of the earlier run."""
-    earlier = earlier_run_lines(marker)
+    earlier = earlier_run_lines(marker, outcome.files.sets, is_latest=order.is_latest)
     folder = order.folder.absolute()
     files = outcome.files
     boot = outcome.boot

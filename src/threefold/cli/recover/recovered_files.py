@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from rich.markup import escape
 
+from threefold.cli.recover.damage_view import set_damage_lines
 from threefold.cli.shared.terminal_format import moment
 from threefold.host.recovering.files_step import FilesOutcome
 from threefold.host.up.up_lock import is_free
@@ -52,6 +53,7 @@ def files_facts(files: FilesOutcome) -> list[dict[str, Any]]:
             **(each.restored.facts() if each.restored else {}),
             "not_stored": [{"path": path, "reason": reason} for path, reason, _ in each.unstored],
             **each.doubts.facts(),
+            "damage": each.good.facts() if each.good else None,
             "rows": each.rows.facts() if each.rows else None,
             "notes": [*each.doubts.notes, *each.notes],
         }
@@ -174,7 +176,7 @@ def _set_lines(found: RecoveredSet) -> list[str]:
     where = f"[bold]{escape(shown_path(str(found.into)))}[/]"
     if found.follows:
         return [f"{where} is ready for the files of {found.name}."]
-    doubts = [f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes]
+    doubts = [*set_damage_lines(found), *(f"  [yellow]{escape(line)}[/]" for line in found.doubts.notes)]
     if done is None:
         notes = [f"  {escape(line)}" for line in found.notes]
         return [f"{where} contains the files of {found.name}, from the earlier run.", *doubts, *notes]

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import os
 import shlex
+from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from threefold.cli.recover.arguments import order_of
+from threefold.cli.recover.brief import brief
+from threefold.cli.recover.good_state import choose_good_state, find_damage
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.recovery_terminal import RecoveryTerminal
 from threefold.cli.shared.common import execute
@@ -18,7 +21,9 @@ from threefold.host.recovering.machine_plan import WholeRecovery
 from threefold.host.recovering.recovery_steps import take_recovery_steps
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
+from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.installation import in_image, systemd_runs
+from threefold.recover.files.files_request import pending_files
 from threefold.recover.folder.lasting_place import temporary_parent
 
 _FOLDER: Final = "dr"  # as on the sheet, and in the manual
@@ -48,7 +53,22 @@ def recover(given: RecoverOptions) -> None:
 async def recover_step(given: RecoverOptions) -> None:
     """Recover the database and its files, or only the files if an earlier run has completed the database."""
     order = order_of(given)
-    await take_recovery_steps(order, given.open("recover"), RecoveryTerminal(order, given.output))
+    pending = pending_files(order.folder)
+    if given.to is None and pending and (pending.versions or pending.target == given.target_text) and not given.reuse:
+        given.to = pending.target  # an earlier run has chosen the state
+        order = order_of(given)
+    if given.to is not None or given.snapshot or given.history or given.file_versions is FileVersions.STORED:
+        await take_recovery_steps(order, given.open("recover"), RecoveryTerminal(order, given.output))
+        return
+    async with given.open("recover") as parts:
+        with given.output.progress() as display, brief(display, given.output) as progress:
+            damage = await find_damage(parts, given, progress)
+        if damage:
+            state = choose_good_state(damage, given)
+            given.to = state.to
+            given.file_versions = state.file_versions
+            order = order_of(given)
+        await take_recovery_steps(order, nullcontext(parts), RecoveryTerminal(order, given.output))
 
 
 def _first_given(given: RecoverOptions, names: tuple[str, ...]) -> str:

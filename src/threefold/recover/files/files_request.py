@@ -9,15 +9,18 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.file_versions import FileVersions
 from threefold.protect.files.restoring.files_doubts import Doubts
 from threefold.protect.files.restoring.files_restore import Restored
 from threefold.protect.files.rows.lacking_files import Lacking
+from threefold.recover.damage.good_versions import GoodVersions
 from threefold.recover.files.recovered_rows import CheckedRows
 from threefold.recover.folder.destination import existing_parent
-from threefold.recover.folder.marker import read_marker
+from threefold.recover.folder.marker import PendingFiles, read_marker
 from threefold.recover.plan.targets import Target
 from threefold.storage.files.set_objects import Unstored
 
@@ -53,6 +56,8 @@ class FilesRequest:
     follow: Mapping[str, Sequence[str]] = field(default_factory=dict)  # each set's setting `follow`
     merges: bool = False  # an original path that has files is taken too; those that differ are set aside
     command: str = ""  # the command that continues the sets which follow the application's start
+    versions: FileVersions | None = None  # None: the last good ones up to the database's moment
+    attacked: datetime | None = None  # the time until which the stores are trusted
 
     @property
     def folder(self) -> Path:
@@ -103,6 +108,7 @@ class RecoveredSet:
     - ``superseded`` says that the stores have other files for this moment than when its restore began.
     - ``lacking_before`` has the uploads that had never returned at earlier recoveries.
     - ``rows`` is None unless the set was compared with the rows of the database.
+    - ``good`` is None unless ransomware has damaged the set. ``unclear_in`` has its unclear files' later versions.
     """
 
     name: str
@@ -121,6 +127,8 @@ class RecoveredSet:
     superseded: bool = False
     lacking_before: Lacking = ()
     rows: CheckedRows | None = None
+    good: GoodVersions | None = None
+    unclear_in: Path | None = None
 
     @property
     def complete(self) -> bool:
@@ -143,13 +151,19 @@ class RecoveredSet:
         return done.complete or (self.resumed and has_only_conflicts)
 
 
+def pending_files(data_dir: Path) -> PendingFiles | None:
+    """Return the record of the files that an earlier run has left unfinished in this folder, if there is one."""
+    with suppress(OSError):
+        return read_marker(data_dir).files
+    return None
+
+
 def only_files_remain(data_dir: Path, target: Target, *, reuse: bool = False, stores_as_of: str = "") -> bool:
     """Decide whether the folder's database is already recovered to this target, and only its files are unfinished.
 
     With ``reuse``, only a recovery that had --reuse too counts. The database of any other gets replaced.
     """
-    with suppress(OSError):
-        pending = read_marker(data_dir).files
-        if pending and pending.target == str(target) and pending.stores_as_of == stores_as_of:
-            return pending.reuse or not reuse
+    pending = pending_files(data_dir)
+    if pending and pending.target == str(target) and pending.stores_as_of == stores_as_of:
+        return pending.reuse or not reuse
     return False

@@ -8,6 +8,8 @@ deleted: the application may have started to use it since an interruption. With 
 and those that differ are set aside first, once. The same holds for a path that cannot be moved away, such as a mount
 point, but there only files with the set's names are set aside.
 
+Each set is first examined for the damage of ransomware, and then gets its last good versions (recover/damage).
+
 With ``--files-later``, `LaterSets` restores some sets after the application has started. A set can follow the
 application if it is large, and goes to its original path, which was absent or empty. Any other set in the settings is
 restored first: the application may need a key at its start, and a folder with other files has to be compared with the
@@ -29,6 +31,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
+from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.progress import NoProgress, Progress
 from threefold.kernel.output.words import plural, shown_path
 from threefold.kernel.parsing.time_text import iso
@@ -44,6 +47,7 @@ from threefold.protect.files.restoring.parents import guessed_parent_notes, is_r
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.sources.mounts import ends_with_container, is_volume, mounted_within
+from threefold.recover.damage.set_examination import SetExamination, examine_sets
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors
@@ -315,6 +319,8 @@ class _FilesRecovery:
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir)
         self._record = self._marker.required_files()
+        self._record.versions = request.versions or self._record.versions
+        self._attacked_us = microseconds(request.attacked) if request.attacked else None
         self._moment = parse_moment(self._record.moment)
         self._paths = SetPaths(request, self._record, self._moment, self._aside)
         self._catalogues: dict[str, Catalogue] = {}  # the whole lists of files, by set; outlines are not kept here
@@ -343,6 +349,10 @@ class _FilesRecovery:
                     ready[each.name] = catalogue
         sets = [each for each in sets if each.name in ready]
 
+        # Find the good versions of those whose whole lists are read.
+        await self._take_good_versions([each for each in sets if each.name in self._catalogues])
+        sets = [each for each in sets if not each.error]
+
         # Take a path for each.
         retired = retired_sets(list(ready.values()), self._request.configured)
         for each in sets:
@@ -357,7 +367,7 @@ class _FilesRecovery:
             for each in sets:
                 if each.into and not each.follows and not each.error:
                     with _keeping_error(each):
-                        await step(each, await self._catalogue(each))
+                        await step(each, await self._examined_catalogue(each))
 
         # Prepare the folders of the others.
         for each in sets:
@@ -373,6 +383,43 @@ class _FilesRecovery:
         if found.name not in self._catalogues:
             self._catalogues[found.name] = await self._read_catalogue(found.name)
         return self._catalogues[found.name]
+
+    async def _take_good_versions(self, sets: Sequence[RecoveredSet]) -> None:
+        """Examine these sets, and make the catalogue of a damaged one select the last good versions."""
+        rule = FileVersions(self._record.versions) if self._record.versions else None
+        examined = [SetExamination(self._catalogues[each.name], self._moment, rule, self._progress) for each in sets]
+        try:
+            self._attacked_us = await examine_sets(examined, self._attacked_us)
+        except ThreefoldError as error:
+            for each in sets:
+                each.error = error
+            return
+        for found, examination in zip(sets, examined, strict=True):
+            found.good = await asyncio.to_thread(examination.good_versions)
+            if found.good:
+                self._catalogues[found.name].correct(self._moment, found.good.corrections)
+
+    async def _examined_catalogue(self, found: RecoveredSet) -> Catalogue:
+        """Return the set's whole list of files, and examine it now if only its outline was read so far."""
+        is_new = found.name not in self._catalogues
+        catalogue = await self._catalogue(found)
+        if is_new:
+            await self._take_good_versions([found])
+        if found.error:
+            raise found.error
+        return catalogue
+
+    async def _put_unclear_aside(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        """Write the later versions of the unclear files next to the data folder, so that a person can compare them."""
+        if not (found.good and found.good.unclear_versions and self._paths.can_keep_aside()):
+            return
+        recovered = datetime.fromisoformat(self._marker.finished_at)
+        aside = aside_folder(self._request.data_dir, recovered) / "later" / found.name
+        with suppress(ThreefoldError, OSError):  # the stores keep them, and the result says how to get them
+            aside.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            chosen = found.good.unclear_versions
+            await restore_files(catalogue.stores, catalogue, chosen, aside, self._progress, existing=Existing.RESUME)
+            found.unclear_in = aside
 
     def _choose_later(self, sets: Sequence[RecoveredSet]) -> None:
         """Decide which of the large sets are restored after the application's start, and set their ``follows``.
@@ -400,7 +447,7 @@ class _FilesRecovery:
         """Restore the files of a set that follows the application's start; do nothing for any other set."""
         if found.into is None or found.error or not found.follows:
             return
-        catalogue = await self._catalogue(found)
+        catalogue = await self._examined_catalogue(found)
         await self._check_selection(found, catalogue)
         found.restored, notes = await self.later.fill(found.into, catalogue, self._progress, self._owners(found))
         found.follows = False
@@ -517,7 +564,11 @@ class _FilesRecovery:
         A complete set needs no record of an unfinished restore, neither its own nor that of an earlier recovery, so
         that record is removed.
         """
-        found.doubts = await asyncio.to_thread(doubts_of, catalogue, self._moment, restored=done.files)
+        await self._put_unclear_aside(found, catalogue)
+        is_judged = found.good is not None
+        found.doubts = await asyncio.to_thread(
+            doubts_of, catalogue, self._moment, restored=done.files, is_judged=is_judged
+        )
         found.notes += done.notes(has_option=True)
         if found.into and found.written:
             self._record.done.append(str(found.into))

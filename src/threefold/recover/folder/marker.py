@@ -67,6 +67,7 @@ class PendingFiles(_Record):
     reuse: bool = False  # the command had --reuse
     stores_as_of: str = ""  # see `RecoveryRequest`
     recovery: str = ""  # the id of the recovered server
+    versions: str = ""  # the value of --file-versions that was given or chosen
     taken: dict[str, str] = field(default_factory=dict)  # each path that the recovery has taken → the name of its set
     occupied: list[str] = field(default_factory=list)  # the taken paths whose differing files are not set aside yet
     merged: list[str] = field(default_factory=list)  # those that keep their other files

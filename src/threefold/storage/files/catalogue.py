@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from datetime import datetime
 from typing import Final
@@ -80,6 +80,7 @@ class Catalogue:
         self._salvage = salvage
         self._chunks = chunks
         self._settled = settled
+        self._corrected: tuple[Moment, Mapping[bytes, Chosen | None]] | None = None
         self._clear()
 
     def _clear(self) -> None:
@@ -125,8 +126,14 @@ class Catalogue:
         """
         chooser = Chooser(self.summary.branches, moment)
         records = self.table.walk(under, start)
-        chosen = (chooser.choose(list(map(decode, each)), deleted=deleted) for _, each in records)
+        corrections = self._corrected[1] if self._corrected and self._corrected[0] == moment else {}
+        paths = (list(map(decode, each)) for _, each in records)
+        chosen = (corrections.get(each[0].path, chooser.choose(each, deleted=deleted)) for each in paths)
         return as_tree(filter(None, chosen))
+
+    def correct(self, moment: Moment, corrections: Mapping[bytes, Chosen | None]) -> None:
+        """Let `select` give these paths another version at this moment, or none, because theirs is damaged."""
+        self._corrected = moment, corrections
 
     def versions(self, path: bytes) -> list[Version]:
         """Return all versions of a path, oldest first, including those of abandoned histories."""

@@ -7,7 +7,7 @@ gets another path has *moved*, and replaces nothing. The files agent and a recov
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -17,7 +17,7 @@ from threefold.storage.files.file_version import Kind, Version
 MIN_DAMAGED_FILES: Final = 5  # fewer can be a person's own encrypted files
 RUN_US: Final = 86_400_000_000  # a longer pause ends a run of replacements
 AT_ONCE_US: Final = 10_000_000  # between two steps of a program on one file
-_MAX_CANDIDATES: Final = 1000  # for the successor of one file
+_MAX_CANDIDATES: Final = 200  # for the successor of one file, before its deletion and after it
 
 
 class FileChange(NamedTuple):
@@ -67,19 +67,20 @@ def replacements(changes: Iterable[FileChange]) -> list[Replacement]:
 def judged(found: Iterable[Replacement], contents: Mapping[bytes, Content]) -> list[JudgedReplacement]:
     """Judge replacements, which are in order, by the ``contents`` of their versions' ``data``.
 
-    A program can empty a file, and then write it in steps. So a version that follows one that is not good is compared
-    with the last good one. A replacement whose content is unknown is left out.
+    A program can empty a file, and then write it in steps. So a version that soon follows a doubtful one without a
+    type is compared with the last good one. A replacement whose content is unknown is left out.
     """
     originals: dict[bytes, Version] = {}
     results = []
     for before, after in found:
-        original = originals.get(identity_of(before), before)
+        is_next_step = after.changed_us - before.changed_us < RUN_US
+        original = originals.get(identity_of(before), before) if is_next_step else before
         if original.data not in contents or after.data not in contents:
             continue
         outcome = Outcome.GOOD
         if original.data != after.data:
             outcome = outcome_of(contents[original.data], contents[after.data])
-        if outcome is Outcome.GOOD:
+        if outcome is Outcome.GOOD or contents[after.data].type:
             originals.pop(identity_of(after), None)
         else:
             originals[identity_of(after)] = original
@@ -145,8 +146,12 @@ class _Pairing:
         for each in sorted(self._created, key=lambda each: each.changed_us):
             if each not in taken:
                 by_folder[_folder(each.path)].append(each)
+        # A cipher adds the same number of bytes to each file, and an upload that fits by chance does not.
+        added = Counter(more for each in unpaired for more, _ in self._fitting(by_folder, each))
         for deletion in unpaired:
-            if found := self._take_nameless(by_folder[_folder(deletion.file.path)], deletion):
+            if fitting := [each for each in self._fitting(by_folder, deletion) if each[1] not in taken]:
+                _, found = max(fitting, key=lambda each: (added[each[0]], -each[0]))
+                taken.add(found)
                 yield Replacement(deletion.file, found)
 
     def _is_named(self, new: Version, deletion: _Deletion) -> bool:
@@ -160,18 +165,16 @@ class _Pairing:
             return new.changed_us >= deletion.at_us
         return new.path.startswith(old.path) or fits_ciphertext(old.size, self._last_sizes[new.path])
 
-    def _take_nameless(self, in_folder: list[Version], deletion: _Deletion) -> Version | None:
-        """Remove and return the new file that has appeared with the deletion, and is nearest to the file's size."""
+    def _fitting(self, by_folder: Mapping[bytes, list[Version]], deletion: _Deletion) -> Iterator[tuple[int, Version]]:
+        """Yield the new files that have appeared with a deletion and can be its ciphertext, with the added bytes."""
         old = deletion.file
-        first = bisect_left(in_folder, deletion.at_us - AT_ONCE_US, key=lambda each: each.changed_us)
-        fitting = [
-            (self._last_sizes[each.path], at)
-            for at, each in enumerate(in_folder[first : first + _MAX_CANDIDATES], first)
-            if old.changed_us < each.changed_us < deletion.at_us + AT_ONCE_US
-            and each.path != old.path
-            and fits_ciphertext(old.size, self._last_sizes[each.path])
-        ]
-        return in_folder.pop(min(fitting)[1]) if fitting else None
+        in_folder = by_folder.get(_folder(old.path), [])
+        at = bisect_left(in_folder, deletion.at_us, key=lambda each: each.changed_us)
+        for each in in_folder[max(at - _MAX_CANDIDATES, 0) : at + _MAX_CANDIDATES]:
+            size = self._last_sizes[each.path]
+            is_near = old.changed_us < each.changed_us and abs(each.changed_us - deletion.at_us) < AT_ONCE_US
+            if is_near and each.path != old.path and fits_ciphertext(old.size, size):
+                yield size - old.size, each
 
 
 def _take_copy(copies: deque[Version], deletion: _Deletion) -> Version | None:

@@ -19,6 +19,7 @@ from threefold.storage.files.file_version import Kind, Version, decode, microsec
 from threefold.storage.files.set_objects import NoticeKind, SetNotice
 from threefold.storage.quorum.log_parts import part_of
 
+CHANGE_NOTICES: Final = (NoticeKind.MASS_CHANGE, "encrypted")  # they report changes, and no gap in the protection
 _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
 _REVIEW_US: Final = 10_000_000  # the first scan of a run begins with the volumes
 _MOVE_US: Final = 3_600_000_000  # moving a folder to another disk can take this long
@@ -45,14 +46,18 @@ class Doubts:
         return {"in_doubt": self.files.facts(), "more_files_at": self.fuller_at}
 
 
-def doubts_of(catalogue: Catalogue, moment: Moment, under: bytes = b"", *, restored: int | None = None) -> Doubts:
+def doubts_of(
+    catalogue: Catalogue, moment: Moment, under: bytes = b"", *, restored: int | None = None, is_judged: bool = False
+) -> Doubts:
     """Find the reasons why the stored files of a moment, at and below ``under``, may not be the application's.
 
-    ``restored`` is the number of files of a whole set's recovery, which is compared with earlier moments. Blocks.
+    ``restored`` is the number of files of a whole set's recovery, which is compared with earlier moments.
+    ``is_judged`` says that the recovery has found damage, and reports the changes of many files itself. Blocks.
     """
-    found, notices = Doubts(), list(_notices_at(catalogue, moment))
-    found.gaps = [each.path for each in notices if each.kind != NoticeKind.MASS_CHANGE]
-    if restored is not None and (fuller := _fuller_moment(catalogue, moment, restored)):
+    found = Doubts()
+    notices = [each for each in _notices_at(catalogue, moment) if not (is_judged and each.kind in CHANGE_NOTICES)]
+    found.gaps = [each.path for each in notices if each.kind not in CHANGE_NOTICES]
+    if restored is not None and not is_judged and (fuller := _fuller_moment(catalogue, moment, restored)):
         files, found.fuller_at = fuller
         at = milliseconds(found.fuller_at)
         found.notes.append(
@@ -94,7 +99,7 @@ def _sentence(notice: SetNotice) -> str:
 
     The numbers in the text of a mass change or of missing files are those of another time, and the sentence says so.
     """
-    if notice.kind == NoticeKind.MASS_CHANGE:
+    if notice.kind in CHANGE_NOTICES:
         return f"this moment may have a part of a mass change, or all of it: {notice.text}"
     found = f", as found at {_second(notice.since_us)}" if notice.kind == NoticeKind.MISSING else ""
     return f"at this moment{found}: {notice.text}"

@@ -1,0 +1,115 @@
+"""Looks for the damage of ransomware before a recovery, and lets a person choose the last good state."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from datetime import datetime
+
+from threefold.cli.init.prompts import dialogue_of_process
+from threefold.cli.recover import damage_view
+from threefold.cli.recover.options import RecoverOptions
+from threefold.host.init.dialogue import Dialogue
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.file_versions import FileVersions
+from threefold.kernel.output.progress import Progress
+from threefold.protect.components import Components
+from threefold.protect.files.late_restore.outline import outline_of_large_set
+from threefold.recover.attack.proposal import Candidate, Damage, Proposal, propose
+from threefold.recover.damage.file_damage import FileDamage
+from threefold.recover.damage.set_examination import SetExamination, examine_sets, has_open_notice
+from threefold.recover.plan.recovery_log import only_store
+from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.content import Outcome
+from threefold.storage.files.file_version import microseconds
+from threefold.storage.files.set_stores import SetStores, stored_sets
+
+
+@dataclass(frozen=True, slots=True)
+class GoodState:
+    """What was chosen. ``to`` and ``file_versions`` are the values of the options with these names."""
+
+    is_attack: bool
+    first_damage: datetime | None
+    to: str
+    file_versions: FileVersions | None
+
+
+async def find_damage(
+    parts: Components, given: RecoverOptions, progress: Progress, *, removals: Sequence[datetime] = ()
+) -> Damage | None:
+    """Examine the files' journals, and the log if anything points to damage. Returns None for an ordinary recovery.
+
+    What cannot be read is left to the recovery, which reports it, and examines the files again.
+    """
+    as_of = parts.settings.system.as_of
+    sets = await _damaged_sets(parts, given, progress)
+    return Damage(sets, None, as_of, removals) if sets or as_of else None
+
+
+async def _damaged_sets(parts: Components, given: RecoverOptions, progress: Progress) -> list[FileDamage]:
+    """Examine the newest state of each set. A large set that is to follow the application's start needs a reason."""
+    if given.no_files:
+        return []
+    stores = only_store(parts.stores, given.from_store)
+    as_of = parts.settings.system.as_of
+    sets = []
+    async with AsyncExitStack() as stack:
+        with suppress(ThreefoldError):
+            for name in await stored_sets(stores, parts.clock):
+                with suppress(ThreefoldError):
+                    set_stores = SetStores(stores, parts.keyring, parts.clock, name)
+                    if not (given.files_later and as_of is None and await _is_large_and_quiet(set_stores)):
+                        catalogue = await stack.enter_async_context(open_catalogue(set_stores))
+                        sets.append(SetExamination(catalogue, catalogue.moment_at(None), None, progress))
+            await examine_sets(sets, microseconds(as_of) if as_of else None)
+    return [each.damage for each in sets if each.damage]
+
+
+async def _is_large_and_quiet(stores: SetStores) -> bool:
+    """Decide whether a set's list takes long to read, and its agent has reported no change of many files."""
+    outline = await outline_of_large_set(stores)
+    if outline is None:
+        return False
+    outline.close()
+    return not has_open_notice(outline.summary)
+
+
+def choose_good_state(damage: Damage, given: RecoverOptions) -> GoodState:
+    """Show the damage and the proposal, and ask what the options leave open. Without a terminal, take the proposal."""
+    output = given.output
+    is_for_program = given.yes or given.as_json or given.datadir is not None
+    dialogue = Dialogue() if is_for_program else dialogue_of_process()
+    rule = given.file_versions
+    proposal = propose(damage, trusts_unclear=rule is FileVersions.UNCLEAR)
+    damage_view.show_damage(damage, proposal, output)
+
+    if rule is None and damage.files(Outcome.UNCLEAR) and not _takes_earlier_versions(dialogue):
+        rule = FileVersions.UNCLEAR
+        proposal = propose(damage, trusts_unclear=True)
+    if given.to is not None:
+        return GoodState(proposal.is_attack, proposal.first_damage, given.to, rule)
+
+    damage_view.show_candidates(damage, proposal, output, asks=dialogue.interactive)
+    chosen = _choose_candidate(proposal, dialogue)
+    is_attack = proposal.is_attack or chosen.before is not None
+    first_damage = proposal.first_damage and max(proposal.first_damage, chosen.before or proposal.first_damage)
+    return GoodState(is_attack, first_damage, damage_view.to_option(chosen), rule or FileVersions.GOOD)
+
+
+def _takes_earlier_versions(dialogue: Dialogue) -> bool:
+    question = "Take the earlier versions of those files? Say no if it was your own work [Y/n]"
+    while (answer := dialogue.ask(question).lower()) not in {"", "y", "yes", "n", "no"}:
+        pass
+    return not answer.startswith("n")
+
+
+def _choose_candidate(proposal: Proposal, dialogue: Dialogue) -> Candidate:
+    by_number = {str(number): each for number, each in enumerate(proposal.candidates, 1)}
+    if len(by_number) == 1:
+        return proposal.proposed
+    default = proposal.candidates.index(proposal.proposed) + 1
+    while (answer := dialogue.ask(f"Which state of the database? [{default}]") or str(default)) not in by_number:
+        dialogue.say(f"Type a number from 1 to {len(by_number)}.")
+    return by_number[answer]
