@@ -5,26 +5,30 @@ from __future__ import annotations
 import asyncio
 import shutil
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from tests.support.ports import free_port
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from threefold.cli.init import database_dialog, from_stores
 from threefold.cli.init.options import InitOptions
 from threefold.cli.init.run import init
 from threefold.cli.store.options import RepairOptions
 from threefold.cli.store.run import repair
+from threefold.health.checks.clock_check import ClockCheck
 from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.for_database.database_login import DatabaseLogin
 from threefold.host.init.from_stores.given import given_stores
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.protect.leader.log_init import NewLog, open_or_create_log
 from threefold.settings.sections.sections import load
 from threefold.settings.store_markers import declare_empty
+from threefold.storage.stores.sftp.sftp_program import VERSION
+from threefold.upkeep.prune.store_clocks import policy_for_prune
 from threefold.upkeep.scrub.scrub import Scrub, ScrubReport
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
@@ -34,11 +38,8 @@ WRONG_KEY = "&host_key=SHA256:uNiVztksCsDhcc0u9e8Bu+QXVUpKZ/DTMczCvj3tD2s"
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[SftpServer]:
-    try:
-        with openssh() as running:
-            yield running
-    except Missing as missing:
-        pytest.skip(str(missing))
+    with openssh() as running:
+        yield running
 
 
 @pytest.fixture
@@ -72,6 +73,28 @@ def test_a_wrong_host_key_and_a_second_address(run: Init, urls: list[str], tmp_p
     config = tmp_path / "dr/threefold.toml"
     config.write_text(config.read_text().replace(WRONG_KEY.partition("=")[2], server.host_key))
     assert asyncio.run(declare_empty(load(config), "S1"))
+
+
+@contextmanager
+def _rented(hours_ahead: int = 0, version: int = VERSION) -> Iterator[str]:
+    """The address of a server whose copy of threefold-sftp has this clock and this version."""
+    with openssh(keeps=True) as server:
+        program = server.home / "threefold-sftp"
+        text = program.read_text().replace("time.time_ns()", f"(time.time_ns() + {hours_ahead} * HOUR)")
+        program.write_text(text.replace(f"VERSION = {VERSION}", f"VERSION = {version}"))
+        yield f"{server.url}/dr?private_key={server.key_file}&host_key={server.host_key}"
+
+
+def test_a_wrong_clock_and_an_earlier_program_of_a_rented_server_are_named(run: Init, urls, tmp_path: Path) -> None:
+    with _rented(version=1) as first, _rented(hours_ahead=-3) as second:
+        said = run(first, second, urls[2])
+        assert "The clock of S2 differs from this machine's by 3 h" in said
+        assert "S1 runs an earlier version of threefold-sftp" in said
+        assert said.count("clock of") == said.count("earlier version") == 1
+
+        settings = load(tmp_path / "dr/threefold.toml")
+        assert [each.id for each in asyncio.run(ClockCheck(settings, SystemClock()).check())] == ["clock/S2"]
+        assert not asyncio.run(policy_for_prune(settings, SystemClock())).trusts_clock
 
 
 def test_two_silent_stores_and_an_unknown_provider(run: Init, urls: list[str], tmp_path: Path) -> None:

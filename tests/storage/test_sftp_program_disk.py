@@ -97,6 +97,79 @@ def test_a_clock_that_jumps_ahead_does_not_end_the_period(jumping: str, client: 
     assert _after_expiry(client) == set()
 
 
+def _shown(client: Client, at: int, now: int = 0) -> set[str]:
+    """The keys that the server has as of a time, which it must be able to show."""
+    assert client.status(now=now)["complete_since"] <= at
+    return {row[0] for row in client.versions("store", arrived_before=at, removed_after=at, now=now)}
+
+
+@pytest.mark.parametrize("days", [-400, -1, 1, 3, 30, 40_000])
+def test_a_clock_that_was_wrong_for_a_moment_costs_no_history_and_no_object(days: int, client: Client, clock) -> None:
+    early = {"format", "log/early"}
+    for key in early:
+        client.must(packets.create("store", key, b"x"))
+    before = clock.time_ns()
+    clock.advance(600)
+    clock.wall += days * DAY_S * 10**9
+    client.must(packets.create("store", "wal/1", b"x"))
+    client.must(packets.remove("store/log/early"))
+    assert _shown(client, before, now=before + 600 * 10**9) >= early
+    clock.wall -= days * DAY_S * 10**9
+    client.kept.expire()
+    clock.advance(600)
+
+    good = [clock.time_ns()]
+    assert _shown(client, before) >= early
+    for day in range(1, 35):
+        clock.advance(DAY_S)
+        client.must(packets.create("store", f"packs/day-{day}", b"x"))
+        client.kept.expire()
+        good.append(clock.time_ns())
+        oldest = max(0, day - 13)
+        assert _shown(client, good[oldest]) == {"format", "wal/1", *(f"packs/day-{n + 1}" for n in range(oldest))}
+    assert client.status()["complete_since"] > before
+
+
+def test_a_clock_that_is_behind_claims_nothing_that_has_expired(client: Client, clock) -> None:
+    removed = max(row[4] for row in client.versions("store"))
+    clock.advance(15 * DAY_S)
+    assert _after_expiry(client) == set()
+    now = clock.time_ns()
+    clock.wall -= 400 * DAY_S * 10**9
+    assert client.status(now=now)["complete_since"] == removed
+
+
+def test_a_history_that_version_1_has_disowned_comes_back(client: Client, clock) -> None:
+    clock.advance(2 * 3600)
+    good = clock.time_ns()
+    clock.advance(60)
+    _create_and_remove(client)
+    clock.advance(14 * DAY_S - 3600)
+    client.kept.expire()
+    with client.kept.lock() as state:
+        of_version_1 = {name: state[name] for name in state.keys() - {"begins", "set_backs", "has_jumped"}}
+        client.kept.save({**of_version_1, "since": state["now"]})
+    assert good - 60 * 10**9 < client.status()["complete_since"] <= good + 10**6
+
+
+def test_free_spares_what_a_clock_has_dated_ahead(client: Client, clock) -> None:
+    clock.wall += 30 * DAY_S * 10**9
+    early = {"wal/live": b"x", "wal/small": b"x", "wal/large": bytes(100)}
+    for key, body in early.items():
+        client.must(packets.create("store", key, body))
+    clock.wall -= 30 * DAY_S * 10**9
+    client.kept.expire()
+    clock.advance(3600)
+    attack = datetime.fromtimestamp(clock.wall / 1e9, UTC).isoformat()
+    clock.advance(1)
+    client.must(packets.create("store", "wal/junk", b"x"))
+    client.must(packets.remove("store/wal/junk"))
+    client.together(packets.remove("store/wal/small"), packets.remove("store/wal/large"))
+    given = sftp_program.parser().parse_args(["free", "dr", "--arrived-after", attack, "--yes"])
+    sftp_program.free_later(client.kept, given)
+    assert client.contents() == {*BOTH, *early.items()}
+
+
 def test_only_the_time_since_the_boot_counts_after_a_restart_with_a_wrong_clock(client: Client, clock) -> None:
     with client.kept.lock() as state:
         client.kept.save({**state, "boot": "an earlier one"})

@@ -8,7 +8,7 @@ from tests.support.sites.settings_text import load_good
 from threefold.health.checks.clock_check import ClockCheck
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
-from threefold.upkeep.prune.store_clocks import policy_for_prune
+from threefold.upkeep.prune.store_clocks import ClockComparison, policy_for_prune
 
 
 class WrongClock(SystemClock):
@@ -41,3 +41,18 @@ async def test_a_wrong_clock_is_a_finding_until_its_correction(launch, tmp_path,
     assert found.cause.endswith(jump)
     clock.days = 0
     assert await check() == []
+
+
+@pytest.mark.parametrize(
+    ("differing", "confirming", "is_wrong"),
+    [
+        ("S1 S2", "S3", False),
+        ("S2", "S1 S3", False),
+        ("S1 S2", "", True),
+        ("S1 S3", "S2", True),
+        ("S3", "S1 S2", False),
+    ],
+)
+def test_two_rented_servers_do_not_outvote_the_bucket(differing: str, confirming: str, is_wrong: bool) -> None:
+    seconds = dict.fromkeys(differing.split(), 9000.0)
+    assert ClockComparison(seconds, frozenset(confirming.split()), frozenset({"S1", "S2"})).is_wrong is is_wrong

@@ -25,7 +25,7 @@ class ServerClock:
         self.running = 10**12
 
     def time_ns(self) -> int:
-        self.wall += 1
+        self.wall += 1000
         return self.wall
 
     def monotonic_ns(self) -> int:
@@ -72,8 +72,8 @@ class Client:
         assert reply.ok, reply.message()
         return reply
 
-    def status(self, path: str = "") -> dict[str, Any]:
-        return json.loads(self.must(packets.kept_status(path)).value())
+    def status(self, path: str = "", now: int = 0) -> dict[str, Any]:
+        return json.loads(self.must(packets.kept_status(path, now)).value())
 
     def versions(self, store: str, prefix: str = "", **query: int) -> list[list[Any]]:
         """Rows of key, id, size, time of arrival and time of removal."""

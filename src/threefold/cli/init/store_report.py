@@ -143,7 +143,9 @@ def _in_ms(seconds: float | None) -> float | None:
 
 
 def attack_warnings(settings: Settings, survival: Survival | None, trial: Trial) -> Iterator[str]:
-    """Say what an attacker could delete. A store that has failed its test is corrected first, and `up` asks again."""
+    """Name a wrong clock, and what an attacker could delete. After a store's failed test, `up` does that instead."""
+    for finding in trial.clocks:
+        yield f"{sentence(finding.text)} {sentence(finding.remedy)}"
     survival = worth_saying(settings, survival)
     if survival is None or trial.failed:
         return

@@ -16,6 +16,7 @@ _COMPARE_EVERY_S: Final = 86400.0
 _COMPARE_AGAIN_S: Final = 60.0  # while a store differs
 _JUMP_SHOWN_S: Final = 86400.0
 _REFUSAL: Final = "a store refuses requests from a difference of 15 minutes on"
+_MISDATED: Final = "a recovery after an attack can miss its moment by that much"
 
 
 class ClockCheck:
@@ -54,7 +55,8 @@ class ClockCheck:
 def _findings(comparison: ClockComparison, jumped_s: float) -> list[Finding]:
     """Blame this machine's clock, or else those of single stores."""
     if comparison.is_wrong:
-        return [Finding(KIND, Severity.WARNING, comparison.text, SYNCHRONIZE, _REFUSAL, subject=KIND)]
+        consequence = _MISDATED if comparison.differing.keys() <= comparison.servers else _REFUSAL
+        return [Finding(KIND, Severity.WARNING, comparison.text, SYNCHRONIZE, consequence, subject=KIND)]
     if abs(jumped_s) > MAX_DIFFERENCE_S:
         cause = f"this machine's clock has jumped {duration(abs(jumped_s))} {'ahead' if jumped_s > 0 else 'back'}"
         remedy = f"if the date is right, this ends after a day; otherwise {SYNCHRONIZE}"
@@ -67,7 +69,7 @@ def _findings(comparison: ClockComparison, jumped_s: float) -> list[Finding]:
             Severity.WARNING,
             f"the clock of {name} differs from this machine's by {duration(abs(seconds))}",
             f"on the machine of {name}, {SYNCHRONIZE}",
-            _REFUSAL,
+            _MISDATED if name in comparison.servers else _REFUSAL,
             subject=KIND,
         )
         for name, seconds in comparison.differing.items()

@@ -1,6 +1,6 @@
-"""Compares this machine's clock with those of the stores, by the Date header of their responses.
+"""Compares this machine's clock with those of the stores: a bucket's Date header, and the status of threefold-sftp.
 
-The request has no signature, so a store also answers it while it refuses all others for their date.
+The request to a bucket has no signature, so it is also answered while all others are refused for their date.
 """
 
 from __future__ import annotations
@@ -33,8 +33,14 @@ def date_of(answer: Response) -> datetime | None:
 
 async def _seconds_ahead_of(config: StoreConfig, clock: Clock) -> float | None:
     """Ask one store for its time, and return the difference, or None if it gives none."""
+    if config.secret_access_key == "":  # a store whose key was not given gets no request
+        return None
+    if config.kind.has_keeper:
+        from threefold.storage.stores.sftp.kept import seconds_ahead_of_server  # noqa: PLC0415 - SSH is slow to import
+
+        return await seconds_ahead_of_server(config, clock)
     url = _address_of(config)
-    if not url or config.secret_access_key == "":  # a store whose key was not given gets no request
+    if not url:
         return None
     try:
         tls = trusted(config) if url.startswith("https:") else None

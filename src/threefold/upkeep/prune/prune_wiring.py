@@ -30,7 +30,7 @@ def policy_of(settings: Settings) -> RetentionPolicy:
 
 
 def stores_elsewhere(settings: Settings) -> set[str]:
-    """Return the names of the stores on other machines, which can confirm this one's clock. SFTP tells no time."""
+    """Return the names of the buckets on other machines, which are certain to tell their time."""
     return {store.name for store in settings.store if store.kind.is_bucket and not is_loopback(store.host)}
 
 

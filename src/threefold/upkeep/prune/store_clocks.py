@@ -11,9 +11,10 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.output.words import duration
 from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import Settings
+from threefold.storage.stores.address import is_loopback
 from threefold.storage.stores.store_time import seconds_ahead
 from threefold.storage.vault.retention import RetentionPolicy
-from threefold.upkeep.prune.prune_wiring import policy_of, stores_elsewhere
+from threefold.upkeep.prune.prune_wiring import policy_of
 
 SYNCHRONIZE: Final = "synchronize the clock: timedatectl set-ntp true"
 MAX_DIFFERENCE_S: Final = 300.0  # a third of what S3 allows
@@ -25,15 +26,21 @@ class ClockComparison:
     """What the stores say about this machine's clock.
 
     ``differing`` has the seconds by which it is ahead of those stores that contradict it. ``confirming`` names the
-    stores on other machines that agree with it.
+    stores on other machines that agree with it. ``servers`` names the rented servers that have told their time.
     """
 
     differing: Mapping[str, float]
     confirming: frozenset[str]
+    servers: frozenset[str] = frozenset()
 
     @property
     def is_wrong(self) -> bool:
-        """Return whether more stores contradict the clock than confirm it."""
+        """Return whether more stores contradict the clock than confirm it.
+
+        Rented servers alone outvote no other store: they go on working with a wrong clock, so nobody corrects it.
+        """
+        if self.differing.keys() <= self.servers and (self.confirming or self.servers - self.differing.keys()):
+            return False
         return len(self.differing) > len(self.confirming)
 
     @property
@@ -56,7 +63,9 @@ async def compare_clocks(
     ahead = await seconds_ahead(store_configs(settings), clock)
     differing = {name: seconds for name, seconds in ahead.items() if abs(seconds) > max_difference_s}
     agreeing = ahead.keys() - differing.keys()
-    return ClockComparison(differing, frozenset(agreeing & stores_elsewhere(settings)))
+    servers = frozenset(store.name for store in settings.store if store.kind.has_keeper and store.name in ahead)
+    elsewhere = {store.name for store in settings.store if not is_loopback(store.host)}
+    return ClockComparison(differing, frozenset(agreeing & elsewhere), servers)
 
 
 async def policy_for_prune(settings: Settings, clock: Clock) -> RetentionPolicy:

@@ -6,7 +6,11 @@ import asyncio
 import itertools
 import json
 import os
+import re
+import signal
 import subprocess
+import sys
+from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -38,6 +42,7 @@ class Rented:
         self.python = python
         self.pid = server.processes()[1].pid
         assert Path(f"/proc/{self.pid}/ns/pid").readlink() != Path("/proc/self/ns/pid").readlink()
+        self._settings = (server.home / "sshd_config").read_text()
         self.key = Path(f"{server.key_file}.pub").read_text().strip()
         self.config = replace(server.unmarked(""), url=f"sftp://dr@{server.host}:{server.port}/~/dr/shop")
 
@@ -61,6 +66,15 @@ class Rented:
             echo 'from="127.0.0.1,::1",environment="A=b c" {self.key}' > /home/dr/.ssh/authorized_keys
             chown -R dr: /home/dr""")
 
+    def configure(self, lines: str) -> None:
+        """Puts these lines after sshd's first settings, in place of its AllowUsers, and reloads it."""
+        (self.server.home / "sshd_config").write_text(re.sub("AllowUsers.*", "", self._settings) + f"\n{lines}\n")
+        starts = self.server.log.count("Server listening")
+        os.kill(self.pid, signal.SIGHUP)
+        for _ in Polls("the reload of sshd"):
+            if self.server.log.count("Server listening") > starts:
+                return
+
     def connect(self):
         options = {"username": "dr", "known_hosts": None, "config": None, "agent_path": None}
         return asyncssh.connect(self.server.host, self.server.port, client_keys=[self.server.key_file], **options)
@@ -75,9 +89,12 @@ def rented(start, tmp_path: Path) -> Rented:
         cp -a /etc {tmp_path}/etc
         mount --bind {tmp_path}/etc /etc
         rm -f /etc/ssh/ssh_host_*
+        for settings in "$@"; do :; done  # sshd's last argument
+        ln -sf "$settings" /etc/ssh/sshd_config
         for folder in /run /var/log /var/mail /usr/local/bin; do mount -t tmpfs -o mode=755 tmpfs $folder; done
         mount -t tmpfs -o mode=755,size=12m tmpfs /home
-        mkdir /run/sshd
+        mkdir /run/sshd /run/bin /run/bin-work
+        mount -t overlay -o lowerdir=/usr/bin,upperdir=/run/bin,workdir=/run/bin-work bin /usr/bin
         exec "$@"
     """
     wrapper = ["unshare", "--mount", "--pid", "--fork", "--mount-proc", "sh", "-ec", script, "sh"]
@@ -98,7 +115,7 @@ async def test_one_command_prepares_a_server_and_the_key_gets_no_shell(rented: R
     assert (done.stdout, "may only use SFTP" in done.stderr) == ("", True)
     assert rented.shell("stat -c %U /home/dr/.ssh /home/dr/.ssh/* /usr/local/bin/*").split() == ["root"] * 3
 
-    assert "stores:   dr/shop\nperiod:   30 days\n" in rented.run("threefold-sftp", "status", "dr")
+    assert "stores:   dr/shop\nperiod:   30 days\n" in rented.shell("PATH=/sbin:/usr/bin threefold-sftp status dr")
     for command, expires in (("hold", False), ("resume", True)):
         rented.program(command, "dr")
         assert (await keeping_of_server(rented.config, CLOCK)).expires is expires
@@ -116,6 +133,82 @@ async def test_one_command_prepares_a_server_and_the_key_gets_no_shell(rented: R
     renewed = replace(rented.config, secret_access_key=new_key.export_private_key().decode())
     rented.install("dr")
     assert await keeping_of_server(renewed, CLOCK) == replace(keeping, expires=False)
+
+
+async def _has_session(rented: Rented) -> bool:
+    """Whether the key gets threefold-sftp, in a new connection."""
+    with suppress(asyncssh.Error):
+        async with rented.connect() as ssh:
+            return "may only use SFTP" in (await ssh.run("true", input="no packet")).stderr
+    return False
+
+
+async def test_install_names_each_setting_of_sshd_that_defeats_it(rented: Rented) -> None:
+    rented.install("dr", "--key", rented.key)
+    for harmless in ("AllowUsers ann d?@127.0.0.1", "DenyUsers dr@203.0.113.*", "Match User ann\nForceCommand true"):
+        rented.configure(harmless)
+        assert "warning" not in rented.install("dr")
+        assert await _has_session(rented)
+
+    refusing = ["AllowUsers ann", "DenyUsers d*", "AllowGroups sudo", "DenyGroups dr", "PubkeyAuthentication no"]
+    for line in [*refusing, "AuthenticationMethods publickey,publickey"]:
+        rented.configure(line)
+        assert f"warning: sshd refuses the keys of dr because of {line.split()[0]}\n" in rented.install("dr")
+        assert not await _has_session(rented)
+
+    for line in ("ForceCommand internal-sftp", "ChrootDirectory /run", "AuthorizedKeysFile /etc/ssh/keys/%u"):
+        rented.configure(f"Match Group dr\n{line}")
+        said = rented.install("dr", status=1)
+        assert (f"hint: remove {line.split()[0]} for dr" in said, "is kept for" in said) == (True, False)
+        assert line in rented.shell(re.search("sudo (grep.*)", said)[1])
+        assert not await _has_session(rented)
+    rented.install("dr", "--key", f"{rented.key} revoking", "--hold", status=1)
+    assert "revoking" in rented.shell("cat /home/dr/.ssh/authorized_keys")
+    assert "the expiry is stopped" in rented.program("status", "dr")
+
+    rented.shell("touch /etc/ssh/dr.keys")
+    for line in ("AuthorizedKeysFile %h/.ssh/authorized_keys /etc/ssh/%u.keys", "TrustedUserCAKeys /etc/ssh/dr.keys"):
+        rented.configure(f"Match User dr\n{line}")
+        assert f"warning: {line.split()[0]} can admit other keys" in rented.install("dr")
+    rented.shell("rm /etc/ssh/sshd_config")
+    assert "warning: it is unknown whether sshd applies" in rented.install("dr")
+
+
+async def test_the_user_does_not_expire(rented: Rented) -> None:
+    rented.shell("echo PASS_MAX_DAYS 365 >> /etc/login.defs; echo EXPIRE=2001-01-01 >> /etc/default/useradd")
+    rented.shell("printf 'account required pam_unix.so\\nsession required pam_permit.so\\n' > /etc/pam.d/sshd")
+    rented._settings = rented._settings.replace("UsePAM no", "UsePAM yes")
+    rented.configure("")
+    rented.install("dr", "--key", rented.key)
+    rented.shell("chage --lastday 2001-01-01 dr")
+    assert await _has_session(rented)
+    rented.shell("chage --maxdays 365 dr")  # as version 1 has left it
+    assert not await _has_session(rented)
+    rented.install("dr")
+    assert await _has_session(rented)
+
+
+async def test_install_chooses_a_python_that_the_user_can_run(rented: Rented) -> None:
+    rented.shell(f"""mkdir -m 700 /run/python; mkdir /run/python/3.9
+        mount --bind {rented.python.parents[1]} /run/python/3.9
+        rm /usr/bin/python3; ln -s false /usr/bin/python3""")
+    rented.python = Path("/run/python/3.9/bin/python")
+    assert "error: dr can run no Python 3.9" in rented.install("dr", "--key", rented.key, status=1)
+    rented.shell("chmod 755 /run/python")
+    rented.install("dr", "--key", rented.key)
+    assert await _has_session(rented)
+    assert "period:   14 days" in rented.run("threefold-sftp", "status", "dr")
+
+
+async def test_the_hint_updates_an_earlier_copy(rented: Rented, tmp_path: Path) -> None:
+    rented.install("dr", "--key", rented.key)
+    rented.shell("sed -i 's/^VERSION = [0-9]*/VERSION = 1/' /usr/local/bin/threefold-sftp")
+    earlier = await keeping_of_server(rented.config, CLOCK)
+    assert (earlier.keeps, "needs an update" in earlier.why) == (True, True)
+    here, there = re.fullmatch("run `(.*)`, copy that file to .*, and run `sudo (.*)` there", earlier.hint).groups()
+    subprocess.run(["sh", "-c", f"{Path(sys.executable).parent}/{here}"], cwd=tmp_path, check=True)
+    rented.shell(f"cd {tmp_path}; {there}")
+    assert await keeping_of_server(rented.config, CLOCK) == replace(earlier, why="", hint="")
 
 
 async def test_an_existing_store_is_converted_while_it_is_written(rented: Rented, connect) -> None:
@@ -233,7 +326,7 @@ def test_room_is_freed_by_age(rented: Rented) -> None:
             open(f"/home/dr/{days}", "w").close()
             kept.remove((), [str(days)])
             with kept.lock() as state:
-                kept.save({**state, "elapsed": state["elapsed"] + HOUR, "since": 0, "now": real()})
+                kept.save({**state, "elapsed": state["elapsed"] + HOUR, "since": 0, "now": real(), "set_backs": []})
     """
     rented.run("env", f"PYTHONPATH={Path(sftp_program.__file__).parent}", rented.python, "-Bc", script)
     rented.program("free", "dr", "--older-than", "3d", "--yes")

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.health.checks.attack import probe_keeping
+from threefold.health.checks.clock_check import ClockCheck
 from threefold.health.requirements.activity import (
     ASSUMED,
     Activity,
@@ -29,6 +30,7 @@ from threefold.host.init.from_stores.given import given_stores, serving_disks
 from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.output.finding import Finding
 from threefold.protect.leader.log_init import require_separate
 from threefold.settings.opened_stores import config_of
 from threefold.settings.sections.sections import Settings
@@ -69,6 +71,7 @@ class Trial:
     database_bytes: float = _ASSUMED_BYTES
     keeping: tuple[Keeping, ...] = ()  # of the stores that have passed
     download_rate: int = 0  # bytes a second from those of them that a disaster leaves; 0 if it is unknown
+    clocks: tuple[Finding, ...] = ()  # about wrong ones; they are compared if all stores have passed
 
     @property
     def failed(self) -> list[str]:
@@ -89,6 +92,8 @@ async def run_trial(settings: Settings, dsn: str | None, clock: Clock) -> Trial:
     trial = await _test_stores(settings, clock)
     passed = [store for store in settings.store if store.name not in trial.failed]
     trial = replace(trial, keeping=tuple(await probe_keeping(settings, passed, clock)))
+    if not trial.failed:
+        trial = replace(trial, clocks=tuple(await ClockCheck(settings, clock).check()))
     if dsn and first:
         with suppress(ThreefoldError):
             trial = replace(trial, activity=await _activity_since(first, dsn, clock))

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 import struct
 from collections import defaultdict
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -24,6 +25,7 @@ from threefold.storage.stores.sftp.object_reader import read_range
 from threefold.storage.stores.sftp.packets import CHUNK_BYTES, Status
 from threefold.storage.stores.sftp.remote_folder import RemoteFolder, is_part_of_key
 from threefold.storage.stores.sftp.sftp_failures import INVALID, SftpFailure, require
+from threefold.storage.stores.sftp.sftp_program import VERSION
 from threefold.storage.stores.sftp.sftp_session import Exchange
 from threefold.storage.stores.sftp.ssh_connection import SshLink, acquire_link
 from threefold.storage.stores.sftp.ssh_login import login_of
@@ -31,6 +33,8 @@ from threefold.storage.stores.sftp.ssh_login import login_of
 _INSTALL_HINT: Final = "install threefold-sftp on its server (docs/howto/survive-an-attack.md)"
 _FLOOD_HINT: Final = "if an attacker has added them, give an earlier time with --as-of"
 _PLAIN: Final = "is a plain SFTP server, which keeps nothing that its key deletes"
+_OUTDATED: Final = "runs an earlier version of threefold-sftp, which needs an update"
+_PRINT_PROGRAM: Final = "threefold storage sftp-program > threefold-sftp"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 _MAX_PARTS: Final = 16  # of a history, in one round trip
@@ -85,7 +89,7 @@ async def keeping_of_server(config: StoreConfig, clock: Clock) -> Keeping:
     if not status.is_forced:
         why = "runs threefold-sftp, but not as a forced command, so its key may have a shell"
         return Keeping(store=config.name, keeps=False, kept_bytes=status.kept_bytes, why=why, hint=_INSTALL_HINT)
-    return Keeping(
+    keeping = Keeping(
         store=config.name,
         keeps=True,
         period=status.period,
@@ -93,6 +97,24 @@ async def keeping_of_server(config: StoreConfig, clock: Clock) -> Keeping:
         complete_since=status.complete_since,
         kept_bytes=status.kept_bytes,
     )
+    return keeping if status.version >= VERSION else replace(keeping, why=_OUTDATED, hint=_update_hint(config))
+
+
+def _update_hint(config: StoreConfig) -> str:
+    address = server_address(config.name, config.url)
+    install = shlex.join(["sudo", "python3", "threefold-sftp", "install", address.user])
+    return f"run `{_PRINT_PROGRAM}`, copy that file to {address.host}, and run `{install}` there"
+
+
+async def seconds_ahead_of_server(config: StoreConfig, clock: Clock) -> float | None:
+    """Return by how much ``clock`` is ahead of the server's, or None if that is plain or does not answer."""
+    versions = KeptVersions(config, clock)
+    try:
+        return -(await versions.status()).clock_offset.total_seconds()
+    except ThreefoldError:
+        return None
+    finally:
+        await versions.close()
 
 
 class KeptVersions:
@@ -109,7 +131,7 @@ class KeptVersions:
         """Return the server's account of itself."""
         async with self._exchange(is_bulk=False) as (exchange, folder):
             asked = self._clock.now()  # the server reads its clock first, and then counts for up to a second
-            reply = await exchange.ask(packets.kept_status(folder.root))
+            reply = await exchange.ask(packets.kept_status(folder.root, _nanoseconds(asked)))
             return _status_from(json.loads(require(reply, "say what it keeps").value()), asked)
 
     async def histories(
@@ -125,7 +147,7 @@ class KeptVersions:
         The server omits the versions that have arrived at or after ``arrived_before``, and those that were removed
         before ``removed_after``. Beacons and probes have no history.
         """
-        query: dict[str, str | int] = {"after": after}
+        query: dict[str, str | int] = {"after": after, "now": _nanoseconds(self._clock.now())}
         if arrived_before:
             query["arrived_before"] = _nanoseconds(arrived_before)
         if removed_after:

@@ -328,9 +328,10 @@ def digest(path: str) -> SftpRequest:
     return SftpRequest(PacketType.EXTENDED, _strings(DIGEST, path), PacketType.EXTENDED_REPLY)
 
 
-def kept_status(root: str) -> SftpRequest:
-    """Ask what the server keeps of the store at ``root``. The reply's value is JSON."""
-    return SftpRequest(PacketType.EXTENDED, _strings(KEPT_STATUS, root), PacketType.EXTENDED_REPLY)
+def kept_status(root: str, now_ns: int = 0) -> SftpRequest:
+    """Ask what the server keeps of the store at ``root``, and tell it the time. The reply's value is JSON."""
+    fields = _strings(KEPT_STATUS, root) + struct.pack(">Q", now_ns)
+    return SftpRequest(PacketType.EXTENDED, fields, PacketType.EXTENDED_REPLY)
 
 
 def open_history(root: str, prefix: str, query: str) -> SftpRequest:

@@ -43,11 +43,15 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from datetime import datetime, timezone
+from fnmatch import fnmatchcase
 from functools import lru_cache
 from glob import glob
 from typing import Any, NamedTuple, NoReturn
 
-VERSION = 1
+if sys.version_info < (3, 9):  # noqa: UP036 - it is copied to servers of any age
+    sys.exit("error: threefold-sftp needs Python 3.9 or newer\nhint: install one, and run this file with it")
+
+VERSION = 2  # `threefold check` asks for an update of a copy with a lower one
 
 OWN = ".threefold"  # a store's folder for its marker and for new temporary files
 MARKER = (OWN, "marker")
@@ -74,6 +78,8 @@ SECOND = 10**9
 HOUR = 3600 * SECOND
 NEVER = 2**64
 MAX_COUNTING = SECOND  # for the kept bytes in a status; a client gives up a silent server
+MAX_DRIFT = 60 * SECOND  # of the wall clock from the monotonic one; more is a jump
+ERAS = 1000  # a stamp has its era in place of the nanoseconds
 
 Parts = tuple[str, ...]  # a path below the served folder
 Listed = tuple[Parts, str, int, int, Any]  # a version's path, place, size, and times of arrival and removal
@@ -297,6 +303,40 @@ class Joined:
         os.fsync(self.fd)
 
 
+class Dates:
+    """Corrects the stamps that a wrong clock has made, when they are read. No file changes, so no guess is final.
+
+    Each time that the clock is set back, a new *era* begins. A stamp names its era, and the state has each era's start
+    as ``elapsed``, which no jump affects. So what a clock has dated a month ahead counts from that clock's correction.
+    """
+
+    def __init__(self, state: dict[str, Any], client_now: int = 0) -> None:
+        """Go by the later of the two machines' clocks: one that is behind would date everything too early."""
+        self._origin: int = max(state["now"], client_now) - state["elapsed"]
+        self.set_backs = [self._latest(each) for each in state["set_backs"]]
+        begins = self._latest(state["begins"])
+        expired = [state["since"], *(each for each in self.set_backs if each < begins)]  # see `removal`
+        self.complete_since: int = min(max(expired), begins)
+
+    @staticmethod
+    def stamp(state: dict[str, Any]) -> int:
+        """Return the present time, with its era."""
+        return time.time_ns() // ERAS * ERAS + 1 + len(state["set_backs"])
+
+    def _latest(self, elapsed: int) -> int:
+        """Return the latest time at which ``elapsed`` had this value. It is exact unless the server was off since."""
+        return self._origin + elapsed
+
+    def arrival(self, stamp: int) -> int:
+        era = stamp % ERAS - 1
+        return min(stamp, self.set_backs[era]) if 0 <= era < len(self.set_backs) else stamp
+
+    def removal(self, stamp: int) -> int:
+        """Also keep a removal from preceding its era, because a view would then lack the object too early."""
+        era = stamp % ERAS - 1
+        return max(self.arrival(stamp), self.set_backs[era - 1] if 0 < era <= len(self.set_backs) else 0)
+
+
 class Kept:
     """The folder .kept. An object that is removed from a/b in hour 7 is in .kept/7/a/b, whatever the markers say.
 
@@ -308,6 +348,7 @@ class Kept:
         self.tree = tree
         self.period = period
         self.folder = tree.path((".kept",))
+        self._seen: dict[str, Any] = {}  # see `recent_state`
 
     def path(self, hour: int, parts: Parts = ()) -> str:
         return os.path.join(self.folder, str(hour), *parts)
@@ -327,12 +368,29 @@ class Kept:
                 copies.append(json.loads(zlib.decompress(os.read(fd, 4 * STATE_BYTES))))
         if not copies:
             elapsed = (max(self.hours(), default=-1) + 1) * HOUR
-            return {**clocks, "saves": 0, "elapsed": elapsed, "since": clocks["now"], "held": False, "counts": {}}
+            new = {"saves": 0, "elapsed": elapsed, "begins": elapsed, "since": clocks["now"], "held": False}
+            copies.append({**clocks, **new, "counts": {}})
 
         saved = max(copies, key=lambda each: each["saves"])
         running = clocks["monotonic"] - (saved["monotonic"] if saved["boot"] == clocks["boot"] else 0)
-        passed = max(0, min(running, clocks["now"] - saved["now"]))
-        return {**saved, **clocks, "elapsed": saved["elapsed"] + passed}
+        jump = clocks["now"] - saved["now"] - running
+        elapsed = saved["elapsed"] + max(0, running + min(0, jump))
+        state = {"set_backs": [], **saved, **clocks, "elapsed": elapsed, "has_jumped": abs(jump) > MAX_DRIFT}
+        if jump < -MAX_DRIFT and len(state["set_backs"]) < ERAS - 2:
+            state["set_backs"].append(elapsed)
+        if "begins" not in state:  # version 1 has only dated it, perhaps by a wrong clock
+            state["begins"] = min(self.hours(), default=elapsed // HOUR) * HOUR
+        return state
+
+    def recent_state(self) -> dict[str, Any]:
+        """Return a state of the last minute by both clocks. A jump is saved, so that its correction is noticed."""
+        seen = self._seen
+        if not seen or max(abs(time.time_ns() - seen["now"]), time.monotonic_ns() - seen["monotonic"]) > MAX_DRIFT:
+            seen = self._seen = self.state()
+            if seen["has_jumped"]:
+                with suppress(OSError), self.lock() as state:
+                    self.save(state)
+        return seen
 
     @contextmanager
     def lock(self) -> Iterator[dict[str, Any]]:
@@ -377,7 +435,7 @@ class Kept:
             with opened(os.path.join(target, JOINED), os.O_RDWR | os.O_CREAT) as fd:
                 joined = Joined(fd)
                 try:
-                    joined.append(time.time_ns(), (self._take(each, target, unlinkable) for each in sources))
+                    joined.append(Dates.stamp(state), (self._take(each, target, unlinkable) for each in sources))
                 except OSError:
                     os.ftruncate(fd, joined.end)  # a full disk gets its room back
                     raise
@@ -430,12 +488,13 @@ class Kept:
         """Delete what was removed in these hours. The state first records that the history begins after them."""
         newest = max(map(self.newest_removal, hours), default=0)
         with self.lock() as state:
-            state["since"] = max(state["since"], min(newest, state["now"]))
+            state["since"] = max(state["since"], newest)
+            state["begins"] = max(state["begins"], (max(hours, default=-1) + 1) * HOUR)
             self.save(state)
         for hour in hours:
             shutil.rmtree(self.path(hour), ignore_errors=True)  # another session may do the same
 
-    def status(self, parts: Parts, counting: int = NEVER) -> dict[str, Any]:
+    def status(self, parts: Parts, counting: int = NEVER, client_now: int = 0) -> dict[str, Any]:
         """Describe the served folder. The kept bytes and files are those below ``parts`` that it counts in time."""
         state = self.state()
         disk = os.statvfs(self.tree.root)
@@ -450,7 +509,7 @@ class Kept:
             "period": self.period,
             "held": state["held"],
             "now": state["now"],
-            "complete_since": state["since"],
+            "complete_since": Dates(state, client_now).complete_since,
             "kept_bytes": kept_bytes,
             "kept_files": kept_files,
             "free_bytes": disk.f_bavail * disk.f_frsize,
@@ -469,19 +528,22 @@ class Kept:
         after = str(query.get("after", ""))
         arrived_before = int(query.get("arrived_before", NEVER))
         removed_after = int(query.get("removed_after", 0))
+        dates = Dates(before, int(query.get("now", 0)))
 
-        for each in itertools.chain(self._live(folder), self._removed(folder, arrived_before, removed_after)):
+        for each in itertools.chain(self._live(folder), self._removed(folder, dates, arrived_before, removed_after)):
             if each is None:
                 yield None
                 continue
-            parts, place, size, arrived, removed = each
+            parts, place, size, stamp, removed = each
+            arrived = dates.arrival(stamp)
             key = parts[len(store) :]
             is_left_out = is_hidden(key) or key[0] in NOT_KEPT or "/".join(key) <= after or arrived >= arrived_before
-            yield None if is_left_out else ["/".join(key), f"{arrived}/{place}", size, arrived, removed]
+            yield None if is_left_out else ["/".join(key), f"{stamp}/{place}", size, arrived, removed]
 
         if not os.path.samestat(marker, os.stat(self.tree.path(store + MARKER))):
             raise OSError(errno.EIO, "the disk was replaced during the listing")
-        if before["saves"] and self.state()["since"] > max(before["since"], removed_after):
+        state = self.state()
+        if before["saves"] and state["begins"] > before["begins"] and state["since"] > removed_after:
             raise OSError(errno.EAGAIN, "kept objects have expired during the listing")
 
     def _live(self, folder: Parts) -> Iterator[Listed | None]:
@@ -490,7 +552,9 @@ class Kept:
                 deny("threefold-sftp follows no symbolic link")
             yield (parts, "0/0", found.st_size, found.st_mtime_ns, None) if stat.S_ISREG(found.st_mode) else None
 
-    def _removed(self, folder: Parts, arrived_before: int, removed_after: int) -> Iterator[Listed | None]:
+    def _removed(self, folder: Parts, dates: Dates, arrived_before: int, removed_after: int) -> Iterator[Listed | None]:
+        """List the kept objects. After a set-back of the clock, the stamps in a header rule out less."""
+        last_set_back = max(dates.set_backs, default=0)
         for hour in self.hours():
             for parts, _ in walk(self.path(hour, folder), folder):
                 yield None
@@ -498,14 +562,15 @@ class Kept:
                     continue
                 with suppress(FileNotFoundError), opened(self.path(hour, parts)) as fd:
                     joined = Joined(fd)
-                    for at, frame in joined.frames() if joined.newest >= removed_after else ():
+                    for at, frame in joined.frames() if max(joined.newest, last_set_back) >= removed_after else ():
                         yield None
-                        if frame.removed >= removed_after and frame.first_arrived < arrived_before:
+                        removed = dates.removal(frame.removed)
+                        if removed >= removed_after and (last_set_back or frame.first_arrived < arrived_before):
                             for each, _ in joined.index(at, frame).values():
-                                yield (*parts[:-1], each.name), f"{hour}/{at}", each.size, each.arrived, frame.removed
+                                yield (*parts[:-1], each.name), f"{hour}/{at}", each.size, each.arrived, removed
 
     def read(self, parts: Parts, version: str, start: int, length: int) -> bytes:
-        """Read from a version. Its id has its time of arrival, and the hour and the offset at which to look first."""
+        """Read from a version. Its id has its stamp of arrival, and the hour and the offset at which to look first."""
         arrived, first_hour, first_at = map(int, version.split("/"))
         with suppress(FileNotFoundError, NotADirectoryError), opened(self.tree.path(parts)) as fd:
             found = os.fstat(fd)
@@ -602,8 +667,8 @@ def answer(step: Callable[..., Reply | None], *arguments: Any) -> Reply:
 class Session:
     """The requests of one client. They are performed in order, except for those in ``parallel``.
 
-    Each step that gives a name or frees one holds the lock of the served folder, which is never held during a sync.
-    Only the name of an object that is kept goes under the lock of .kept instead.
+    Each step that gives a name or frees one holds the lock of the served folder, which is held during a sync only after
+    a jump of the clock. The name of an object that is kept goes under the lock of .kept instead.
     """
 
     def __init__(self, kept: Kept, send: Callable[[bytes], None]) -> None:
@@ -827,10 +892,9 @@ class Session:
                     raise
         self.refuse(target)
 
-    @staticmethod
-    def _stamp(fd: int) -> None:
+    def _stamp(self, fd: int) -> None:
         """Record the time of arrival (rule 2)."""
-        now = time.time_ns()
+        now = Dates.stamp(self.kept.recent_state())
         os.utime(fd, ns=(now, now))
 
     def remove(self, requests: list[Request]) -> None:
@@ -927,8 +991,13 @@ class Session:
         return EXTENDED_REPLY, string(digest.digest())
 
     def status(self, request: Request) -> Reply:
+        parts = self.parts(request)
+        client_now = 0
+        with suppress(ValueError):  # the field is optional
+            client_now = request.number(8)
+        status = self.kept.status(parts, MAX_COUNTING, client_now)
         # sshd sets this variable only if a forced command takes the place of what the client has asked for.
-        status = {**self.kept.status(self.parts(request), MAX_COUNTING), "forced": "SSH_ORIGINAL_COMMAND" in os.environ}
+        status["forced"] = "SSH_ORIGINAL_COMMAND" in os.environ
         return EXTENDED_REPLY, string(json.dumps(status).encode())
 
     def history(self, request: Request) -> Reply:
@@ -1001,6 +1070,7 @@ def serve(kept: Kept) -> None:
 # The commands for a person. No request of a key reaches the code below.
 
 PROGRAM = "/usr/local/bin/threefold-sftp"
+LINK = "/usr/bin/threefold-sftp"  # Red Hat's sudo does not search /usr/local/bin
 SETTINGS = "/etc/threefold-sftp"  # a file for each user, which outlasts any edit of authorized_keys
 ADMINISTRATORS = {"sudo", "wheel", "admin"}
 PUBLIC_KEY = re.compile(r'((?:"(?:\\.|[^"\\])*"|[^"\s])+\s+)??((?:ssh|ecdsa|sk)-\S+\s+AAAA[A-Za-z0-9+/]+=*(?:\s.*)?)')
@@ -1100,14 +1170,29 @@ def end_processes(user: pwd.struct_passwd) -> None:
     os.waitpid(child, 0)
 
 
+def usable_python(user: pwd.struct_passwd, source: bytes) -> str:
+    """Return a Python with which the user can run this program. The system's own comes first, as it gets updates."""
+    as_user: dict[str, Any] = {"user": user.pw_uid, "group": user.pw_gid, "extra_groups": [], "cwd": "/"}
+    for python in ("/usr/bin/python3", sys.executable):
+        with suppress(OSError, subprocess.CalledProcessError):
+            subprocess.run([python, "-IS", "-", "--version"], input=source, capture_output=True, check=True, **as_user)
+            return python
+    hint = "install one from the system's packages, and run this file with it"
+    fail(f"{user.pw_name} can run no Python 3.9 or newer", hint)
+
+
 def restrict_keys(user: pwd.struct_passwd, lines: list[str], keep: str, folder: str) -> None:
     """Install this file and its settings, and make it the forced command of these keys. All belongs to root."""
+    with open(__file__, "rb") as file:
+        source = file.read().partition(b"\n")[2]  # the first line names the Python
+    python = usable_python(user, source)
     os.makedirs(SETTINGS, 0o755, exist_ok=True)
     with opened(SETTINGS) as settings:
         replace_file(settings, f"{user.pw_name}.json", json.dumps({"keep": keep, "folder": folder}).encode(), 0o644)
-    with open(__file__, "rb") as source, opened(os.path.realpath(os.path.dirname(PROGRAM))) as programs:
-        replace_file(programs, os.path.basename(PROGRAM), source.read(), 0o755)
-    python = "/usr/bin/python3" if os.path.exists("/usr/bin/python3") else sys.executable
+    with opened(os.path.realpath(os.path.dirname(PROGRAM))) as programs:
+        replace_file(programs, os.path.basename(PROGRAM), f"#!{python} -IS\n".encode() + source, 0o755)
+    with suppress(OSError):  # it exists, or /usr is read-only
+        os.symlink(PROGRAM, LINK)
     command = shlex.join([python, "-IS", PROGRAM, "serve", "--keep", keep, "--folder", folder])
     restricted = ""
     for key in filter(None, map(PUBLIC_KEY.fullmatch, lines)):
@@ -1124,6 +1209,85 @@ def restrict_keys(user: pwd.struct_passwd, lines: list[str], keep: str, folder: 
             os.unlink(KEY_FILES[1], dir_fd=ssh)
     if user.pw_shell != "/bin/sh":  # it runs the forced command, and reads no start-up file for that
         subprocess.run(["usermod", "--shell", "/bin/sh", user.pw_name], check=True)
+    # Once the unused password or the account has expired, PAM refuses the keys too.
+    subprocess.run(["chage", "--maxdays", "-1", "--expiredate", "-1", user.pw_name], check=False)
+
+
+def output_of(*command: str) -> str:
+    """Return what a command prints. That is nothing if it is not installed."""
+    with suppress(FileNotFoundError):
+        return subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    return ""
+
+
+def groups_of(user: pwd.struct_passwd) -> list[str]:
+    return output_of("id", "-nG", user.pw_name).split()
+
+
+class Sshd:
+    """The settings that sshd has for a user who comes from another machine. sshd only prints them."""
+
+    def __init__(self, user: pwd.struct_passwd) -> None:
+        self.user = user
+        self.settings: dict[str, list[str]] = {}  # empty if sshd does not tell
+        client = f"user={user.pw_name},host=client.invalid,addr=192.0.2.1,laddr=192.0.2.2,lport=22"
+        for name, *values in filter(None, map(str.split, output_of("sshd", "-T", "-C", client).splitlines())):
+            self.settings.setdefault(name, []).extend(values)
+
+    def _values(self, name: str) -> list[str]:
+        return [each for each in self.settings.get(name.lower(), []) if each != "none"]
+
+    def _key_files(self) -> set[str]:
+        tokens = {"%h": self.user.pw_dir, "%u": self.user.pw_name, "%U": str(self.user.pw_uid), "%%": "%"}
+        paths = (re.sub("%[huU%]", lambda token: tokens[token[0]], each) for each in self._values("AuthorizedKeysFile"))
+        return {os.path.realpath(os.path.join(self.user.pw_dir, each)) for each in paths}
+
+    def _own_file(self, name: str) -> str:
+        return os.path.realpath(f"{self.user.pw_dir}/.ssh/{name}")
+
+    def require_restriction(self) -> None:
+        """Fail if a setting keeps sshd from starting this program for the user's keys."""
+        causes = []
+        if self._values("ForceCommand") and PROGRAM not in self._values("ForceCommand"):
+            causes.append("ForceCommand")
+        if self._values("ChrootDirectory"):
+            causes.append("ChrootDirectory")
+        if self.settings and self._own_file(KEY_FILES[0]) not in self._key_files():
+            causes.append("AuthorizedKeysFile")
+        if causes:
+            message = f"sshd does not start threefold-sftp for {self.user.pw_name}, so nothing is kept"
+            change = f"remove {' and '.join(causes)} for {self.user.pw_name}"
+            fail(message, self._hint("|".join(causes), change) + "\n      then repeat this command")
+
+    def warnings(self) -> Iterator[tuple[str, str]]:
+        """Yield each setting that refuses the keys or admits others, with its hint."""
+        name = self.user.pw_name
+        if not self.settings:
+            yield "it is unknown whether sshd applies this restriction", "see why sshd does not tell: sudo sshd -T"
+        for setting in self._refusing():
+            yield f"sshd refuses the keys of {name} because of {setting}", self._hint(setting, f"let it admit {name}")
+        others = [each for each in ("AuthorizedKeysCommand", "TrustedUserCAKeys") if self._values(each)]
+        if any(map(os.path.exists, self._key_files() - set(map(self._own_file, KEY_FILES)))):
+            others.append("AuthorizedKeysFile")
+        for setting in others:
+            yield f"{setting} can admit other keys for {name}, which get a shell", self._hint(setting, f"exempt {name}")
+
+    def _refusing(self) -> Iterator[str]:
+        """Yield the settings that refuse the keys. A rule of the form USER@HOST is assumed to suit the site."""
+        for kind, names in (("Users", [self.user.pw_name]), ("Groups", groups_of(self.user))):
+            allowed = [each.partition("@")[0] if kind == "Users" else each for each in self._values(f"Allow{kind}")]
+            if allowed and not any(itertools.starmap(fnmatchcase, itertools.product(names, allowed))):
+                yield f"Allow{kind}"
+            if any(itertools.starmap(fnmatchcase, itertools.product(names, self._values(f"Deny{kind}")))):
+                yield f"Deny{kind}"
+        if self._values("PubkeyAuthentication") == ["no"]:
+            yield "PubkeyAuthentication"
+        if {"any", "publickey"}.isdisjoint(self._values("AuthenticationMethods") or ["any"]):
+            yield "AuthenticationMethods"
+
+    @staticmethod
+    def _hint(pattern: str, change: str) -> str:
+        return f"{change}, and reload sshd\n      to find the place: sudo grep -RniE {shlex.quote(pattern)} /etc/ssh"
 
 
 def is_administrator(user: pwd.struct_passwd) -> bool:
@@ -1131,8 +1295,7 @@ def is_administrator(user: pwd.struct_passwd) -> bool:
     with suppress(FileNotFoundError), open("/proc/self/loginuid") as file:
         if int(file.read()) == user.pw_uid:
             return True
-    groups = subprocess.run(["id", "-nG", user.pw_name], capture_output=True, text=True, check=False).stdout.split()
-    return user.pw_name == os.environ.get("SUDO_USER") or not ADMINISTRATORS.isdisjoint(groups)
+    return user.pw_name == os.environ.get("SUDO_USER") or not ADMINISTRATORS.isdisjoint(groups_of(user))
 
 
 def check_folder(user: pwd.struct_passwd, folder: str) -> None:
@@ -1168,25 +1331,31 @@ def install(given: argparse.Namespace) -> None:
     folder = os.path.abspath(given.folder or installed.get("folder", user.pw_dir))
 
     check_folder(user, folder)
+    sshd = Sshd(user)
+    if not keys:  # a store that works stays as it is; a stolen key goes in any case
+        sshd.require_restriction()
     restrict_keys(user, keys or earlier, keep, folder)
     end_processes(user)
-    print(f"The keys of {user.pw_name} can now only use the stores in {folder}.")
-    print(f"What they remove is kept for {keep}.")
+    warnings = list(sshd.warnings())
     with open("/etc/shadow") as shadow:
         if any(re.match(rf"{re.escape(user.pw_name)}:[^!*]", line) for line in shadow):
-            print(f"warning: {user.pw_name} has a password, and a login by password gives a shell", file=sys.stderr)
-            print(f"hint: sudo usermod --password '*' {user.pw_name}", file=sys.stderr)
-    print("The fingerprints of this server, for `threefold init`:", flush=True)
-    for host_key in sorted(glob("/etc/ssh/ssh_host_*_key.pub")):
-        subprocess.run(["ssh-keygen", "-lf", host_key], check=False)
+            message = f"{user.pw_name} has a password, and a login by password gives a shell"
+            warnings.append((message, f"sudo usermod --password '*' {user.pw_name}"))
+    fingerprints = "".join(output_of("ssh-keygen", "-lf", each) for each in sorted(glob("/etc/ssh/ssh_host_*_key.pub")))
 
     become(user)
     kept = Kept(Tree(folder), duration(keep))
     with kept.lock() as state:
         state["held"] = state["held"] or given.hold
         kept.save(state)  # the history begins with the first state
+    sshd.require_restriction()
+    print(f"The keys of {user.pw_name} can now only use the stores in {folder}.")
+    print(f"What they remove is kept for {keep}.")
+    print(f"The fingerprints of this server, for `threefold init`:\n{fingerprints}", end="", flush=True)
     if state["held"]:
-        print(HELD.format(user.pw_name))
+        print(HELD.format(user.pw_name), flush=True)
+    for message, hint in warnings:
+        print(f"warning: {message}\nhint: {hint}", file=sys.stderr)
 
 
 def account(name: str) -> pwd.struct_passwd:
@@ -1223,8 +1392,10 @@ def confirm(given: argparse.Namespace, consequence: str) -> None:
 
 def free_older(kept: Kept, given: argparse.Namespace) -> None:
     limit = time.time_ns() - duration(given.older_than)
-    present = kept.state()["elapsed"] // HOUR  # sessions may still add to it
-    hours = [hour for hour in kept.hours() if hour < present and kept.newest_removal(hour) < limit]
+    state = kept.state()
+    present = state["elapsed"] // HOUR  # sessions may still add to it
+    dates = Dates(state)
+    hours = [hour for hour in kept.hours() if hour < present and dates.removal(kept.newest_removal(hour)) < limit]
     size = sum(found.st_size for hour in hours for _, found in walk(kept.path(hour)))
     confirm(given, f"{size / 1e6:,.1f} MB were removed before {shown(limit)}.\nNo earlier time can be recovered then.")
     kept.drop(hours)
@@ -1237,10 +1408,14 @@ class Cut:
         self.kept = kept
         self.given = given
         self.after = moment(given.arrived_after)
+        self.dates = Dates(kept.state(), self.after)
         self.scope = kept.tree.resolve(given.store or "")
         self.is_new: dict[Parts, bool] = {}  # for each store
         for store in [] if kept.tree.keys_of(self.scope) else sorted(kept.tree.stores(self.scope)):
-            self.is_new[store] = os.stat(kept.tree.path(store + MARKER)).st_mtime_ns > self.after
+            self.is_new[store] = self._arrival(os.stat(kept.tree.path(store + MARKER))) > self.after
+
+    def _arrival(self, found: os.stat_result) -> int:
+        return self.dates.arrival(found.st_mtime_ns)
 
     def _entries(self) -> Iterator[tuple[str, Parts | None, int, os.stat_result]]:
         """Yield the path of each live or kept file and folder, its store, and the last time of arrival that stays."""
@@ -1264,8 +1439,8 @@ class Cut:
         going: Counter[Parts | None] = Counter()
         spared: Counter[Parts | None] = Counter()
         for path, store, limit, found in self._entries():
-            if stat.S_ISREG(found.st_mode) and found.st_mtime_ns > self.after and os.path.basename(path) != JOINED:
-                tally = going if found.st_mtime_ns > limit else spared
+            if stat.S_ISREG(found.st_mode) and self._arrival(found) > self.after and os.path.basename(path) != JOINED:
+                tally = going if self._arrival(found) > limit else spared
                 tally[store] += found.st_size
         for store, is_new in self.is_new.items():
             path = self.kept.tree.path(store)
@@ -1288,7 +1463,8 @@ class Cut:
                     os.rmdir(path)
             elif stat.S_ISREG(found.st_mode):
                 with suppress(FileNotFoundError):
-                    stays = cut_joined(path, limit) if os.path.basename(path) == JOINED else found.st_mtime_ns <= limit
+                    is_joined = os.path.basename(path) == JOINED
+                    stays = cut_joined(path, limit, self.dates) if is_joined else self._arrival(found) <= limit
                     if not stays:
                         os.unlink(path)
 
@@ -1303,18 +1479,20 @@ def free_later(kept: Kept, given: argparse.Namespace) -> None:
         cut.perform()
 
 
-def cut_joined(path: str, limit: int) -> bool:
+def cut_joined(path: str, limit: int, dates: Dates) -> bool:
     """Give up the objects that have arrived after ``limit``, and move no other. Returns whether any object stays."""
     with opened(path, os.O_RDWR) as fd:
         joined = Joined(fd)
         end = Joined.HEADER.size  # of the last frame that stays
         for at, frame in joined.frames():
-            if not frame.index_bytes or frame.first_arrived > limit:
+            stamps = [each.arrived for each, _ in joined.index(at, frame).values()]
+            staying = [max(0, each) for each in stamps if dates.arrival(each) <= limit]
+            if not staying:
                 continue
             if end < at:
                 cut_frame(joined, end, Frame(joined.secret, 0, 0, 0, at - end - Joined.FRAME.size, 0))
             if frame.last_arrived >= limit:
-                cut_frame(joined, at, frame._replace(last_arrived=limit))
+                cut_frame(joined, at, frame._replace(last_arrived=max(limit, *staying)))
             end = at + Joined.FRAME.size + frame.body_bytes + frame.index_bytes
         if Joined.HEADER.size < end < os.fstat(fd).st_size:
             joined.end = end
