@@ -34,7 +34,7 @@ from threefold.health.requirements import rules
 from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.protocols.desk_protocol import DeskState
 from threefold.protect.applications import left_out
-from threefold.protect.reports import line_report, lost_data, survival
+from threefold.protect.reports import line_report, lost_data, survival, suspected_attack
 from threefold.protect.reports.check_results import is_within, updated
 from threefold.upkeep.lost_data.integrity_findings import integrity_findings
 
@@ -45,6 +45,7 @@ MAKERS = {
     access_rules: ["rules-unread"],
     changed_order: ["sort-order-changed"],
     clock_check: ["clock"],
+    suspected_attack: ["suspected-attack/stores"],
     survival.reductions: ["keeping-reduced"],
     conditional_create: ["store-create-once"],
     desk_health._age_of_feed: ["desk-feed"],

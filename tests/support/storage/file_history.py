@@ -16,7 +16,7 @@ from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Branch, Moment
 from threefold.storage.files.file_version import Kind, Version, encode, microseconds
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
-from threefold.storage.files.set_objects import Completeness, JournalEntry, JournalSummary
+from threefold.storage.files.set_objects import Completeness, JournalEntry, JournalSummary, SetNotice
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault.chunker import ChunkNamer
@@ -111,6 +111,12 @@ class FileHistory:
         files = self._files() | {path: content}
         kept = {each: value for each, value in files.items() if not (deletes and each == path)}
         self.moments.append((Moment(0, 1, end=at + 1, committed=at + 1, at=now), kept))
+
+    async def note(self, notice: SetNotice) -> None:
+        assert self._agent is not None
+        _, writer = self._agent
+        writer.append(JournalEntry(notices=(notice,)))
+        await writer.wait_for_slots(writer.sent)
 
     def _files(self) -> dict[bytes, bytes]:
         return self.moments[-1][1] if self.moments else {}

@@ -15,6 +15,8 @@ from threefold.cli.prune.run import _human
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact, needed
+from threefold.storage.files.file_version import microseconds
+from threefold.storage.files.set_objects import NoticeKind, SetNotice
 from threefold.storage.stores.locking import LockingStore
 from threefold.upkeep.prune.renew import Renewal
 
@@ -53,6 +55,30 @@ async def test_versions_expire_with_the_last_snapshot_that_needs_them() -> None:
         left = {key for key in here.file_keys(on=name) if key.split("/")[1] not in {"runs", "claims"}}
         assert left == (await needed(here.set_on())).keys()
     await here.check()
+
+
+@pytest.mark.parametrize("kind", [NoticeKind.ENCRYPTED, NoticeKind.MASS_CHANGE])
+async def test_the_state_before_a_change_stays_until_a_person_accepts_it(kind: NoticeKind) -> None:
+    here = await FileHistory().days(2)
+    before, files = here.moments[-1]
+    snapshot = here.data.snapshots[-1]
+    notice = SetNotice(kind, "", 1, microseconds(CLOCK.now()) + 1, 0, 1, "files were changed", "the key")
+    await here.note(notice)
+    await here.days(6)
+    for _ in range(3):
+        report = await here.prune()
+        await _grace()
+    assert "not accepted yet" in report.kept[snapshot.id]
+    assert snapshot.id not in report.single_moments
+    assert report.wal_from <= snapshot.start
+    assert 'until you add "the key" to `accept`' in str(_human(report, SHORT_RETENTION))
+    async with open_catalogue(here.set_on()) as catalogue:
+        assert await restored(catalogue, before) == files
+
+    await here.note(notice._replace(until_us=microseconds(CLOCK.now())))
+    assert snapshot.id not in (await here.prune()).kept
+    await _grace()
+    assert (await here.prune()).files[NAME].expired
 
 
 async def test_old_copies_keep_their_files_and_the_versions_between_them_expire() -> None:

@@ -67,6 +67,7 @@ async def prune(given: PruneOptions) -> None:
                 file_sets=[each.name for each in parts.settings.files],
                 rooms=replace(rooms, keeping=frozenset(keeping)),
                 allows_gaps=not held_back,
+                accept=parts.settings.system.accept,
             )
             report = await pruning.run(dry_run=given.dry_run)
         if not given.dry_run:

@@ -26,9 +26,10 @@ _CODES: Final = {
 
 
 def of_one(status: ProtectionStatus) -> tuple[str, int]:
-    """The line and the exit code. A loss is CRITICAL until a person accepts it."""
+    """The line and the exit code. A loss or a suspected attack is CRITICAL until a person accepts it."""
     assessment = status.assessment
-    code, word = _CODES[Protection.UNPROTECTED if status.has_open_loss else assessment.protection]
+    is_critical = status.has_open_loss or status.suspects_attack
+    code, word = _CODES[Protection.UNPROTECTED if is_critical else assessment.protection]
     text = "; ".join(_reason_text(reason, status) for reason in assessment.reasons) or protected_text(status)
     if assessment.nobody_can_save:
         text = f"nobody can save: {text}"
@@ -46,9 +47,10 @@ def of_all(systems: Sequence[ProtectionStatus]) -> tuple[str, int]:
     """The line and the exit code for many systems, which are given with the worst first."""
     states = [each.assessment.protection for each in systems]
     others = [f"{each.system} {state_text(each.assessment)}" for each in systems if each.assessment.reasons]
-    with_loss = [f"{each.system} has lost saves" for each in systems if each.has_open_loss]
-    others = with_loss + others
-    code, word = _CODES[Protection.UNPROTECTED if with_loss else states[0]]
+    critical = [f"{each.system} may be under attack" for each in systems if each.suspects_attack]
+    critical += [f"{each.system} has lost saves" for each in systems if each.has_open_loss]
+    others = critical + others
+    code, word = _CODES[Protection.UNPROTECTED if critical else states[0]]
     named = others[:_NAMED_SYSTEMS] + ([f"{len(others) - _NAMED_SYSTEMS} more"] if others[_NAMED_SYSTEMS:] else [])
     text = ", ".join([*named, f"{states.count(Protection.PROTECTED)} of {len(states)} systems protected"])
     data = " ".join(f"{state}={states.count(state)};;;0;{len(states)}" for state in Protection)

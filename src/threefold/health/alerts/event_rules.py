@@ -32,6 +32,7 @@ from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.remedy import Command, Remedy, steps_of
 from threefold.kernel.output.words import exact_duration
 from threefold.protect.reports.check_results import ERASED
+from threefold.protect.reports.suspected_attack import SUSPECTED_ATTACK
 
 CAUSE: Final = "cause:"  # the prefix of a point that names a cause
 _AT_RISK: Final = "If the server is lost before this is over, what was saved in that time is lost."
@@ -56,6 +57,7 @@ _MEANINGS: Final = {
     "writable-servers": "Users may be saving to different databases, and only one of them is protected.",
     "not-production": "What is saved there is not protected.",
     "damaged-pages": "Some rows may be wrong or unreadable, also after a recovery.",
+    SUSPECTED_ATTACK: "An attacker may control this server.",
     "source": "A recovery may lack the newest changes.",
 }
 

@@ -29,7 +29,7 @@ _SFTP_LOCK: Final = f"SFTP has no locks: let its server keep deleted objects ({A
 
 async def check_erased(context: Context) -> list[Finding]:
     """Report it if two or three stores answer, but have lost the log."""
-    leader = await _last_leader(context)
+    leader = await last_leader(context)
     epoch = max(recall(context.settings).epoch, leader.epoch if leader else 0)
     contents = await read_contents(context.parts.stores, epoch, _CONTENTS_S)
     return list(filter(None, [contents.finding()]))
@@ -38,7 +38,7 @@ async def check_erased(context: Context) -> list[Finding]:
 async def check_keeping(context: Context) -> list[Finding]:
     """Probe what each store keeps, and pass the answers to the leader's beacon and to this machine's memory."""
     settings = context.settings
-    leader = await _last_leader(context)
+    leader = await last_leader(context)
     if leader:
         await asyncio.to_thread(remember, settings, epoch=leader.epoch)
     members = [store for store in settings.store if store.name in context.parts.stores]
@@ -77,7 +77,8 @@ async def probe_keeping(settings: Settings, stores: Iterable[Store], clock: Cloc
     return await asyncio.gather(*map(answer, stores))
 
 
-async def _last_leader(context: Context) -> LeaderStatus | None:
+async def last_leader(context: Context) -> LeaderStatus | None:
+    """Return the newest status of a leader, or None if none can be read."""
     if context.in_leader:
         return context.own_status()
     with suppress(ThreefoldError):

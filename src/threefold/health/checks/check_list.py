@@ -38,6 +38,7 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.protect.reports.check_results import DAY_S, HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
 from threefold.protect.reports.line_report import TOO_SLOW
 from threefold.protect.reports.survival import REDUCED
+from threefold.protect.reports.suspected_attack import IN_STORES, REMOVALS_CHECK
 from threefold.upkeep.prune.store_clocks import SYNCHRONIZE
 
 
@@ -220,6 +221,20 @@ def _of_files(context: Context) -> list[Check]:
 
 def _of_stores(context: Context) -> list[Check]:
     return [
+        Check(
+            name=REMOVALS_CHECK,
+            question="only Threefold removes objects from the stores",
+            run=_imported_late("removals", "check_removals", context, {}),
+            kinds={
+                IN_STORES: FindingKind(
+                    "Needed objects were removed, and not by Threefold: [a suspected attack](status.md#an-attack). It "
+                    "lasts until you accept it.",
+                    "STORE/TIME",
+                    (Severity.CRITICAL,),
+                )
+            },
+            every_s=context.at_most(LOCAL_S),
+        ),
         Check(
             name="store-room",
             question="the stores have room",

@@ -11,6 +11,7 @@ from threefold.health.facts.fact_cache import ReadFact
 from threefold.protect.components import Components
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.leader_beacon import LeaderStatus
+from threefold.protect.reports.leader_feed import LeaderFeed
 from threefold.protect.reports.survival import Kept
 from threefold.settings.sections.sections import Settings
 
@@ -32,6 +33,7 @@ class Context:
     delivery_failures: Callable[[], Mapping[str, str]] = dict
     leader_is_elsewhere: bool | None = None
     own_status: Callable[[], LeaderStatus | None] = lambda: None  # the newest one, if this process is the leader
+    feed: LeaderFeed = field(default_factory=LeaderFeed)  # empty unless this process is the leader
     kept_on_servers: KeptOnServers = field(default_factory=KeptOnServers)
     on_keeping: Callable[[tuple[Kept, ...]], None] = lambda _: None  # receives what each store keeps
 

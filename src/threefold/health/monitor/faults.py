@@ -28,12 +28,15 @@ from threefold.kernel.output.words import duration, exact_duration
 from threefold.protect.primary.active_site import APPLICATION_NAME, GUARD_SESSION, UNABLE_GUARD_SESSION
 from threefold.protect.primary.agent_links import agent_command
 from threefold.protect.primary.commit_wait import PrimaryState
+from threefold.protect.reports.check_results import ERASED
+from threefold.protect.reports.suspected_attack import FIRST_STEPS, IN_STORES, SUSPECTED_ATTACK
 from threefold.protect.snapshot.damaged_pages import KnownDamage
 from threefold.storage.quorum.store_status import NO_CREDENTIALS
 
 _STORE: Final = "store/"
 _FIRST_TASK_GRACE_S: Final = 3600.0
 _GUARD_GRACE_S: Final = 15.0  # it may be starting
+_ENDED_BY_A_REFILL: Final = frozenset({"store", "store-file", "protection", ERASED, "snapshot", "data-lost"})
 _PLAIN_JOBS: Final = {"scrub": "check of the stored data"}
 
 
@@ -127,7 +130,8 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
     for name, problem in problems.items():
         if problem and name in condition.set_back:
             text = f"store {name} was set back to an older state, and counts again once it is refilled"
-            remedy = "wait: Threefold refills it by itself"
+            is_attacked = any(each.kind == SUSPECTED_ATTACK for each in condition.assessment.reasons)
+            remedy = FIRST_STEPS if is_attacked else "wait: Threefold refills it by itself"
             yield Finding(_STORE + name, Severity.WARNING, text, remedy, explained_by=(Origin.STORES,))
         elif problem:
             yield _unavailable_store(name, problem, remedies[name])
@@ -136,6 +140,16 @@ def of_stores(condition: SystemCondition, open_faults: Iterable[str]) -> Iterato
     for fault in open_faults:
         if fault.startswith(_STORE) and (name := fault.removeprefix(_STORE)) not in problems:
             yield Finding(fault, Severity.OK, f"store {name} is no longer one of the system's stores")
+
+
+def during_attack(findings: list[Finding], reasons: Iterable[Finding]) -> list[Finding]:
+    """Leave out the end of each fault that a refill can end, while an attack on the stores is suspected.
+
+    The leader refills an emptied store, but the attacker still has the site's keys.
+    """
+    if not any(each.id.startswith(IN_STORES) for each in reasons):
+        return findings
+    return [each for each in findings if each.is_fault or each.kind not in _ENDED_BY_A_REFILL]
 
 
 def _unavailable_store(name: str, problem: str, remedy: str) -> Finding:

@@ -9,13 +9,14 @@ from typing import Final
 from threefold.health.facts.fact_cache import FactCache, RefreshPace
 from threefold.health.facts.fact_table import FILES_AGENT
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.rules.files_condition import Cause, SetCondition, agent_id, assess_files, fault_id
+from threefold.health.rules.files_condition import Cause, SetCondition, agent_id, assess_files, attack_on, fault_id
 from threefold.health.rules.protection import Commits
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.output.words import exact_duration
 from threefold.protect.reports.files_beacon import BeaconSeen, FilesProblemKind, WantedSet
+from threefold.protect.reports.suspected_attack import IN_FILES
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 
 _MAX_INTERVAL_S: Final = 20.0
@@ -28,7 +29,8 @@ _ENDED: Final[dict[str, str]] = {
     FilesProblemKind.ROOT_MISSING: "stored files are no longer missing",
     FilesProblemKind.UNREADABLE: "the agent can read all of them again",
     FilesProblemKind.TOO_FEW_WATCHES: "all folders are watched again",
-    FilesProblemKind.MASS_CHANGE: "their mass change was accepted",
+    FilesProblemKind.MASS_CHANGE: "their mass change was accepted, or was only a move",
+    FilesProblemKind.ENCRYPTED: "their suspected attack was accepted, or a recovery has followed it",
     FilesProblemKind.LINK_OUT: "links no longer lead out of the set",
     FilesProblemKind.OPEN_FILE: "files no longer stay open",
     FilesProblemKind.BUSY_FILE: "large files no longer change all the time",
@@ -94,7 +96,10 @@ class FilesFaults:
             for kind, reason in self._faults(each).items():
                 yield reason or Finding(fault_id(name, kind), Severity.OK, f"files {name}: {_ENDED[kind]}")
         known = {f"files-agent/{each.standby}" for each in self.sets} | {f"files/{each.name}" for each in self.sets}
+        attacks = {fault_id(each.name, FilesProblemKind.ENCRYPTED) for each in self.sets}
         for fault in open_faults:
+            if fault.startswith(IN_FILES) and fault not in attacks:
+                yield Finding(fault, Severity.OK, f"{fault.rpartition('/')[2]} is no longer in [[files]]")
             if fault.startswith("files") and (subject := "/".join(fault.split("/")[:2])) not in known:
                 yield Finding(fault, Severity.OK, f"{subject.partition('/')[2]} is no longer in [[files]]")
 
@@ -122,6 +127,11 @@ class FilesFaults:
         self._lagging |= {each.wanted.standby for each in conditions if each.backlog}
         return conditions
 
+    def attacks(self) -> list[Finding]:
+        """Return the suspected attacks that the agents report."""
+        seen = self._seen()
+        return list(filter(None, (attack_on(each, seen[each.standby]) for each in self.sets if each.standby in seen)))
+
     def stored(self) -> ReportedFiles:
         return stored_files(self.sets, self._seen())
 
@@ -132,8 +142,11 @@ class FilesFaults:
     def _faults(self, condition: SetCondition) -> dict[str, Finding | None]:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""
         found = {kind: condition.faults.get(kind) for kind in _ENDED} | {_LAG: self._lag(condition)}
+        found[FilesProblemKind.ENCRYPTED] = condition.attack
         if self._clock.monotonic() - self._open_since.get(condition.wanted.name, -inf) < _OPEN_S:
             del found[FilesProblemKind.OPEN_FILE]
+        if condition.status and condition.status.starting and not condition.attack:  # it may not have read its journal
+            del found[FilesProblemKind.ENCRYPTED]
         complete = condition.status is not None and Cause.STARTING not in condition.faults
         return {kind: reason for kind, reason in found.items() if reason or complete}
 

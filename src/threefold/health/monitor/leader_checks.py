@@ -37,6 +37,7 @@ def leader_checks(file: Path, monitor: SystemMonitor, parts: Components) -> Chec
         read_fact=monitor.facts.read_kept,
         file=SettingsFile(file, settings, follow_sets),
         own_status=lambda: monitor.feed.status,
+        feed=monitor.feed,
         on_keeping=publish,
         delivery_failures=monitor.delivery_failures,
     )

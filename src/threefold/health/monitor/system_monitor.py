@@ -50,6 +50,7 @@ from threefold.protect.reports.check_results import ERASED, reported
 from threefold.protect.reports.erased_stores import read_contents
 from threefold.protect.reports.leader_beacon import find_leader
 from threefold.protect.reports.leader_feed import LeaderFeed
+from threefold.protect.reports.suspected_attack import REMOVALS_CHECK
 from threefold.protect.reports.wake_up import may_wake, request_wake_up
 from threefold.settings.sections.sections import Settings
 
@@ -162,7 +163,7 @@ class SystemMonitor:
 
     async def run(self) -> None:
         while True:
-            await self._clock.sleep(min(max(self.limits.delay_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S))
+            await self._until_next_turn()
             await self._read_beacon()
             await self._wake_leader()
             await self._look_for_erasure()
@@ -170,6 +171,16 @@ class SystemMonitor:
             self._state_log.observe(condition)
             if self.notifier.channels and not await self._speaks_as_replaced():
                 self._notify(condition)
+
+    async def _until_next_turn(self) -> None:
+        """Wait for the usual interval, or only until a further attack is suspected."""
+        due = self._clock.monotonic() + min(max(self.limits.delay_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S)
+        known = self._suspected_attacks()
+        while (left_s := due - self._clock.monotonic()) > 0 and self._suspected_attacks() <= known:
+            await self._clock.sleep(min(left_s, _ASKED_POLL_S))
+
+    def _suspected_attacks(self) -> set[str]:
+        return {each.id for each in (*self.feed.checks.get(REMOVALS_CHECK, ()), *self.files.attacks())}
 
     async def _speaks_as_replaced(self) -> bool:
         """Send the one message of a replaced machine. Returns whether that takes the place of all others."""
@@ -198,7 +209,7 @@ class SystemMonitor:
         """Give the notifier the findings that have lasted, and the reasons of the state, which show their cause."""
         state = condition.assessment
         findings = self._grace.applied(
-            list(self._findings(condition)),
+            faults.during_attack(list(self._findings(condition)), state.reasons),
             state,
             sets_up=self.sets_up(),
             boots=self.boots,

@@ -39,6 +39,7 @@ from threefold.protect.reports.files_beacon import (
     WantedSet,
 )
 from threefold.protect.reports.line_report import Backlog, roughly
+from threefold.protect.reports.suspected_attack import IN_FILES
 
 # The problems despite which every file of a set is stored.
 _HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE})
@@ -67,6 +68,7 @@ class SetCondition:
     ``runs`` says whether its agent is connected, and is None if that is unknown. ``rpo_s`` is None if it is unknown, or
     if no time limits the loss. ``restore`` is what an unfinished recovery has yet to bring into the set.
     ``backlog`` is what the agent has to send over a full line, for all its sets, until commits return.
+    ``attack`` says that files were encrypted. It stays when the agent is gone, because an attacker may stop that.
     """
 
     wanted: WantedSet
@@ -78,6 +80,7 @@ class SetCondition:
     rpo_s: float | None = None
     restore: RestoreLeft | None = None
     backlog: Backlog | None = None
+    attack: Finding | None = None
 
     @property
     def protection(self) -> Protection:
@@ -102,7 +105,7 @@ def agent_id(standby: str) -> str:
 
 def fault_id(set_name: str, kind: str) -> str:
     """Return the id of a finding about a set of files. ``kind`` is a `Cause` or a `FilesProblemKind`."""
-    return f"files/{set_name}/{kind}"
+    return f"{IN_FILES}/{set_name}" if kind == FilesProblemKind.ENCRYPTED else f"files/{set_name}/{kind}"
 
 
 def assess_files(
@@ -112,7 +115,17 @@ def assess_files(
 
     ``beacons`` is keyed by standby name. A beacon that is absent from it could not be read.
     """
-    return tuple(_assess(each, beacons.get(each.standby, (None, False)), commits, now) for each in sets)
+    seen = ((each, beacons.get(each.standby, (None, False))) for each in sets)
+    return tuple(replace(_assess(each, own, commits, now), attack=attack_on(each, own)) for each, own in seen)
+
+
+def attack_on(wanted: WantedSet, seen: BeaconSeen) -> Finding | None:
+    """Return the suspected attack on a set that its agent has last reported."""
+    beacon, _ = seen
+    own = (each for each in (beacon.sets if beacon else ()) if each.name == wanted.name)
+    found = (each for status in own for each in status.problems if each.kind == FilesProblemKind.ENCRYPTED)
+    attacks = (replace(each, id=fault_id(wanted.name, each.kind), at_once=True) for each in found)
+    return next((each.extended(f"files {wanted.name}: ") for each in attacks), None)
 
 
 def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment:
@@ -274,6 +287,7 @@ def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: 
     pending_s = _age_s(status.pending_since, now) if status.pending_files else None
 
     faults = _problems(status)
+    faults.pop(FilesProblemKind.ENCRYPTED, None)
     # No time limits the loss while some files were never stored, or cannot be.
     unlimited = starting or (status.first_copy and pending_s is not None) or not _HARMLESS.issuperset(faults)
     if pending_s is not None:

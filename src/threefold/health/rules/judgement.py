@@ -39,6 +39,7 @@ from threefold.protect.primary.manager_advice import NAMES, names_without_ours
 from threefold.protect.primary.manager_advice import hint as change_hint
 from threefold.protect.reports.lost_commits import Loss, loss_reasons
 from threefold.protect.reports.start_failure import StartFailure
+from threefold.protect.reports.suspected_attack import SUSPECTED_ATTACK
 
 _WAITING_S: Final = 2.0  # after a wait this long while another fault exists, commits are reported as waiting
 _UNKNOWN_LOSSES: Final = Finding(
@@ -180,10 +181,13 @@ def judge(core: Core, around: Surroundings) -> Health:
     of_files = [fault for each in around.files for fault in each.faults.values() if fault.severity is Severity.WARNING]
     accepted = tuple(each for each in (*findings, *of_files) if each.is_fault and accepts(around.accept, each))
     faults = [each for each in findings if each.is_fault and each not in accepted]
-    critical = [each for each in faults if each.severity is Severity.CRITICAL]
+    attacks = [each for each in faults if each.kind == SUSPECTED_ATTACK]
+    attacks += [each.attack for each in around.files if each.attack]
+    others = [each for each in faults if each not in attacks]
+    critical = [each for each in others if each.severity is Severity.CRITICAL]
 
     # The wider scopes: the database, and then its files too.
-    database = degraded(commits, [each for each in faults if each not in critical])
+    database = degraded(commits, [each for each in others if each not in critical])
     if around.copy:
         database = around.copy.added_to(database)
     whole = with_files(database, [_without(each, accepted) for each in around.files])
@@ -197,8 +201,9 @@ def judge(core: Core, around: Surroundings) -> Health:
         )
     losses = [_UNKNOWN_LOSSES] if around.losses is None else loss_reasons(around.losses)
     slow_files = filter(None, map(slow_file_note, around.files))
+    whole = _concluded(_with(_followed_by(whole, critical), several + losses), core, around)
     return Health(
-        whole=_concluded(_with(_followed_by(whole, critical), several + losses), core, around),
+        whole=_led_by(whole, attacks),
         database=_concluded(_with(_followed_by(database, critical), several + losses), core, around),
         commits=_concluded(_with(commits, several), core, around),
         accepted=accepted,
@@ -243,6 +248,11 @@ def _followed_by(assessment: Assessment, critical: Sequence[Finding]) -> Assessm
     if not critical:
         return assessment
     return Assessment(Protection.UNPROTECTED, False, gravest_first((*assessment.reasons, *critical)))
+
+
+def _led_by(assessment: Assessment, attacks: Sequence[Finding]) -> Assessment:
+    """Put suspected attacks before all other reasons. Commits still reach the stores, so the state only degrades."""
+    return replace(degraded(assessment, attacks), reasons=(*attacks, *assessment.reasons))
 
 
 def degraded(assessment: Assessment, reasons: Sequence[Finding]) -> Assessment:

@@ -64,7 +64,7 @@ def headline(status: ProtectionStatus) -> Headline:
     state = assessment.protection
     return Headline(
         state=state.value,
-        tone=TONES[state],
+        tone=Tone.BAD if status.suspects_attack else TONES[state],
         text=assurance(status) + first.text,
         since=since(first, status.at),
         hint=first.remedy,
@@ -76,7 +76,8 @@ def headline(status: ProtectionStatus) -> Headline:
 def assurance(status: ProtectionStatus) -> str:
     """Return the words that precede the first reason if all changes are protected despite it, and otherwise ""."""
     holds = status.assessment.protection is Protection.DEGRADED and status.assessment.protected
-    return f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
+    is_doubtful = status.applications or status.has_open_loss or status.suspects_attack
+    return f"{PROTECTED_TEXT}, but " if holds and not is_doubtful else ""
 
 
 def state_text(assessment: Assessment) -> str:

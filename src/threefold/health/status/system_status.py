@@ -23,6 +23,7 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.line_report import Backlog
 from threefold.protect.reports.lost_commits import Loss, LossCount, LossState
 from threefold.protect.reports.survival import Survival
+from threefold.protect.reports.suspected_attack import SUSPECTED_ATTACK
 from threefold.protect.sites.agent_beacon import SILENCE_S, SiteAgentStatus
 from threefold.protect.sites.switch_steps import Active, Switches
 from threefold.protect.snapshot.damaged_pages import KnownDamage
@@ -138,6 +139,11 @@ class ProtectionStatus:
     def leaves_out_files(self) -> bool:
         """Whether files that no set protects are a reason in the state."""
         return any(not each.accepted for each in self.left_out)
+
+    @property
+    def suspects_attack(self) -> bool:
+        """Return whether an attack is suspected, and no person has accepted that."""
+        return any(each.kind == SUSPECTED_ATTACK for each in self.assessment.reasons)
 
     @property
     def has_open_loss(self) -> bool:

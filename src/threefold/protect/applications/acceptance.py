@@ -16,7 +16,7 @@ from typing import Final
 
 from threefold.kernel.output.finding import Finding
 
-_OF_A_SET: Final = ("missing", "mass-change", "link", "open", "busy", "rows", "lookup")
+_OF_A_SET: Final = ("missing", "mass-change", "encrypted", "link", "open", "busy", "rows", "lookup")
 _OF_THE_SYSTEM: Final = ("set", "keys", "elsewhere", "database", "folder")
 
 

@@ -37,6 +37,7 @@ from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.line_meter import LineReading
 from threefold.protect.reports.line_report import LineReport
 from threefold.protect.reports.store_writes import StoreWrites
+from threefold.protect.reports.suspected_attack import REMOVALS_CHECK
 from threefold.protect.reports.wait_history import StepMean, WaitHistory
 from threefold.storage.quorum.log_parts import part_of
 from threefold.storage.stores.fan_out import answers_before_deadline
@@ -284,12 +285,13 @@ class LeaderBeacon:
         clock = self._deps.clock
         began = clock.monotonic()
         after_growth_s = SPARSE_BEACON_S if first.is_sparse else 0.0
+        removals = self._deps.feed.checks.get(REMOVALS_CHECK, ())
         polls = asyncio.create_task(self._poll_stores(first))
         try:
             await clock.sleep(_MIN_BEACON_INTERVAL_S)
             while (status := self.status()).idle_s:
                 period_s = leader_beacon.IDLE_PERIOD_S if status.settled == reported else after_growth_s
-                if clock.monotonic() - began >= period_s:
+                if clock.monotonic() - began >= period_s or status.checks.get(REMOVALS_CHECK, ()) != removals:
                     return
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_IDLE_CHECK_S):

@@ -24,6 +24,7 @@ from threefold.protect.leader.spool_manager import SpoolManager
 from threefold.protect.leader.stream import STATUS_PERIOD_S
 from threefold.protect.leader.voters import Voters, joining_store
 from threefold.protect.primary.active_site import ActiveSite
+from threefold.storage.quorum.object_keys import slot_key
 from threefold.storage.quorum.trim import ListingStarts, trim
 
 # The longest epoch. Segments can be pruned only before the first byte of the newest epoch
@@ -57,6 +58,8 @@ class Leader:
         self.beacon = LeaderBeacon(deps, self.epoch, active, self._voters, self._watch)
         self._trimmed: tuple[int, int] | None = None
         self._trim_starts: ListingStarts = {}
+        for piece in leadership.resumed.recent[:2]:  # after a fork, the first piece is that of a segment
+            deps.feed.last_covered = slot_key(piece.epoch, piece.slot)
 
     async def lead(self, work: Coroutine[None, None, None], left: Callable[[], bool]) -> None:
         """Run ``work``, normally the stream of WAL, and the background tasks until one of them ends the epoch.
@@ -193,6 +196,7 @@ class Leader:
                 # Everything below was trimmed earlier; only the newest three spans can still hold covered entries.
                 spans = spans[-3:]
             self._trimmed = covered
+            self._deps.feed.last_covered = slot_key(*covered)
             receipts = self.epoch.appender.receipts.last
             scope = self.epoch.leadership.scope
             await self.epoch.driver.run(trim(scope, spans, self.epoch.number, covered, receipts, self._trim_starts))

@@ -12,7 +12,7 @@ from contextlib import nullcontext, suppress
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Fenced, Refused, Unavailable
+from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.process.start_order import start_turn
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -115,6 +115,7 @@ class LeaderLoop:
         compares only once (candidacy.py). Raises SiteChangedError, Fenced, Refused or BadInput.
         """
         self._spooling = self._open_spool()
+        inheriting = [asyncio.create_task(self._inherit_findings())] if take_over else []
         try:
             while True:
                 try:
@@ -128,8 +129,16 @@ class LeaderLoop:
                     fenced = not last
                     switched = False
         finally:
+            await cancel_and_wait(*inheriting)
             await self._barred.stop()
             await self._new_parts.stop()
+
+    async def _inherit_findings(self) -> None:
+        """Begin with the last leader's findings, as after an election. A take-over does not wait for this read."""
+        with suppress(ThreefoldError):
+            last = await read_leader(self._deps.stores, self._deps.keyring)
+            if last and not self._deps.feed.checks:
+                self._deps.feed.checks = last.checks
 
     async def _run(self, *, take_over: bool, timeouts: TakeoverTimeouts, fenced: bool, switched: bool) -> None:
         """Lead one epoch after another: connect, compare with the log, wait for the election, claim, and stream.

@@ -25,6 +25,7 @@ from threefold.protect.leader.leader_context import LeaderContext
 from threefold.protect.leader.log_init import Log, admit, revoke
 from threefold.protect.leader.store_replacement import JoiningStore
 from threefold.protect.reports.leader_beacon import StoreLine
+from threefold.protect.reports.leader_feed import Emptied
 from threefold.protect.reports.store_writes import StoreWrites
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules, the_line
@@ -40,6 +41,7 @@ from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ABSENT
 
+_EMPTIED = "the store answers without the log's format object: it was emptied"
 _FILL_PERIOD_S = 2.0
 _MEMORY_PERIOD_S = 5.0  # how often the leader checks that each store still has its data
 _START_PERIOD_S = 25.0  # after this time, the next check also asks for the epoch's slot 0, if the log has grown
@@ -151,12 +153,14 @@ class Voters:
         """Log once that a store has lost data, and keep the reason for the status."""
         if self._lost.get(name) != why:
             self._lost[name] = why
+            if why == _EMPTIED:
+                self._deps.feed.emptied[name] = Emptied(self._epoch.number, self._deps.clock.now())
             self._deps.report("store lost", level="error", store=name, reason=why)
 
     def _loss_in(self, name: str, answer: Answer) -> str:
         """Say how this answer to a read of ``format`` shows that the store has lost its data; "" if it does not."""
         if answer is ABSENT:
-            return "the store answers without the log's format object: it was emptied"
+            return _EMPTIED
         if not isinstance(answer, bytes):
             return ""
         try:

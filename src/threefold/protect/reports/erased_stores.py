@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from typing import Final
 
@@ -17,6 +17,7 @@ from threefold.kernel.output.finding import Finding, Origin, Severity
 from threefold.kernel.output.remedy import ManualPage, Remedy
 from threefold.kernel.output.words import together
 from threefold.protect.reports.check_results import ERASED
+from threefold.protect.reports.suspected_attack import FIRST_STEPS
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.receipts import exists
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE
@@ -25,10 +26,9 @@ from threefold.storage.stores.store import ABSENT, ObjectStore, Page, Unmarked
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 
 _REMEDY: Final = Remedy(
-    "this does not heal by itself, and it can be an attack. Stores that keep deleted objects can be read as they "
-    "were: ",
-    ManualPage("docs/howto/survive-an-attack.md"),
-    ". Without such stores, begin a new log: ",
+    "this does not heal by itself, and it can be an attack. Unless you know the cause, ",
+    FIRST_STEPS,
+    ". Without stores that keep deleted objects, begin a new log: ",
     ManualPage(NEW_LOG_PAGE),
 )
 
@@ -84,7 +84,8 @@ class Contents:
             consequence = f"{together(silent)} does not answer, so the database's server may have the only copy"
         else:
             consequence = f"the database's server {'may have' if unmarked else 'now has'} the only copy"
-        return Finding(ERASED, Severity.CRITICAL, cause, remedy, consequence, subject="stores", origin=Origin.STORES)
+        found = Finding(ERASED, Severity.CRITICAL, cause, remedy, consequence, subject="stores", origin=Origin.STORES)
+        return replace(found, at_once=not unmarked)
 
     def _having(self, *contents: Content) -> list[str]:
         return [name for name, content in self.stores.items() if content in contents]

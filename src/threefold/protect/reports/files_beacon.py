@@ -30,6 +30,7 @@ class FilesProblemKind(StrEnum):
     UNREADABLE = "unreadable"  # these files are not protected
     TOO_FEW_WATCHES = "too-few-watches"  # commits do not wait for the folders without a watch
     MASS_CHANGE = "mass-change"  # many files were deleted or rewritten within a short time
+    ENCRYPTED = "encrypted"  # files have lost their type or become random: a suspected attack
     LINK_OUT = "link-out"  # the files behind a link are not protected
     OPEN_FILE = "open-file"  # commits do not wait for a file that stays open
     BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
@@ -41,8 +42,8 @@ class FilesProblemKind(StrEnum):
 
 def files_problem(kind: str, cause: str, remedy: str = "") -> Finding:
     """Report a problem of a set. Its id is ``kind``: a `FilesProblemKind`, or one of a later version."""
-    severity = Severity.CRITICAL if kind == FilesProblemKind.FAILING else Severity.WARNING
-    return Finding(kind, severity, cause, remedy)
+    is_critical = kind in {FilesProblemKind.FAILING, FilesProblemKind.ENCRYPTED}
+    return Finding(kind, Severity.CRITICAL if is_critical else Severity.WARNING, cause, remedy)
 
 
 def files_failure(error: ThreefoldError) -> Finding:

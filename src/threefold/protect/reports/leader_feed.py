@@ -7,7 +7,9 @@ are compared. A newer copy in another store proves nothing: it can be of any age
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime
 from math import inf
+from typing import NamedTuple
 
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.finding import Finding
@@ -18,6 +20,13 @@ from threefold.protect.reports.leader_beacon import LEADER_SILENT_S, WAKE_S, Lea
 from threefold.protect.reports.line_meter import LineMeter
 from threefold.protect.reports.survival import Kept
 from threefold.storage.stores.beacons import BeaconCopies
+
+
+class Emptied(NamedTuple):
+    """When the leader has found a store emptied."""
+
+    epoch: int
+    at: datetime
 
 
 class LeaderFeed:
@@ -37,6 +46,8 @@ class LeaderFeed:
         self.awaited_agents: tuple[str, ...] | None = None  # by the present settings; None: as at the start
         self.checks: Results = {}  # the newest leader's results, with which this process would begin its own beacon
         self.keeping: tuple[Kept, ...] = ()  # likewise, what each store keeps
+        self.emptied: dict[str, Emptied] = {}  # by store; known only to the leader
+        self.last_covered = ""  # likewise, the key up to which a trim may have deleted the entries of the log
         self.remembered_epoch = 0  # one that has begun in these stores, according to this machine's memory
         self.checks_asked_at = -inf  # when `threefold check` last asked the leader to repeat them
         self._own = False

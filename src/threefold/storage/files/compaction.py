@@ -322,6 +322,15 @@ async def needed(stores: SetStores, on_lost: Callable[[str], None] = lambda _: N
     return found | {each.key: each.base + each.size for each in containers}
 
 
+async def read_notices(stores: SetStores) -> list[set_objects.SetNotice]:
+    """Return the notices of a set, from its newest manifest and the journal since. Raises Unavailable or Damaged."""
+    _, manifest = await newer_manifest(stores, 0) or (0, SetManifest(set_objects.JournalSummary(), (), (), ()))
+    notices = manifest.summary.notices
+    async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
+        set_objects.add_notices(notices, each.entry.notices if each.entry else ())
+    return list(notices.values())
+
+
 async def settled_manifest(stores: SetStores) -> tuple[int, SetManifest] | None:
     """Return the number and content of the manifest on account of which prune may delete, or None if there is none.
 

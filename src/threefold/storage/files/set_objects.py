@@ -58,10 +58,16 @@ class NoticeKind(StrEnum):
     UNWATCHED = "unwatched"  # the kernel had too few watches, so some folders were only scanned
     MISSING = "missing"  # a volume was absent or another one, and its stored files were kept
     MASS_CHANGE = "mass-change"
+    ENCRYPTED = "encrypted"  # files have lost their type or become random
     LINK = "link"  # a link led out of the set
     OPEN = "open"  # a file was written to, and stayed open
     BUSY = "busy"  # commits did not wait for a large file that changed all the time
     LACKING = "lacking"  # no gap: a recovery found a row without this file (protect/files/rows/lacking_files.py)
+
+
+# Such a notice lasts until a person accepts it, and then covers the accepted changes. If it ends for another reason,
+# it ends before it began.
+CHANGES_TO_ACCEPT: Final = frozenset({NoticeKind.MASS_CHANGE, NoticeKind.ENCRYPTED})
 
 
 class SetNotice(NamedTuple):

@@ -55,6 +55,7 @@ from threefold.upkeep.prune.reachability import FORK_BYTES, PruneSurvey, deletab
 from threefold.upkeep.prune.repack import Repack, RepackReport
 from threefold.upkeep.prune.sparse import Thresholds, plan_repack
 from threefold.upkeep.prune.surveyor import PREFIXES, Surveyor, SurveyResult, manifest_bytes, total_bytes, uniform_sizes
+from threefold.upkeep.prune.unaccepted_changes import UnacceptedChange, read_unaccepted
 
 # Keys per delete request. The intent is checked before each batch, and some stores delete the keys one by one, so this
 # bounds how long after the check a delete can happen.
@@ -91,6 +92,7 @@ class PruneReport:
     full: list[str] = field(default_factory=list)  # the stores that are full after the run
     # store → the seconds until a delete frees room there; None if the store does not tell, or never frees it
     frees_after_s: dict[str, float | None] = field(default_factory=dict)
+    unaccepted: list[UnacceptedChange] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
     def explain_what_stays(self, seen: SurveyResult) -> None:
@@ -130,6 +132,7 @@ class Prune:
         boot: str = "",
         rooms: Rooms | None = None,
         allows_gaps: bool = True,
+        accept: Collection[str] = (),
     ) -> None:
         """Prepare a run that keeps what ``policy`` requires.
 
@@ -137,6 +140,7 @@ class Prune:
         versions. ``rooms`` says which stores are too full for a repack.
 
         ``boot`` identifies the monotonic clock (mark_times.py). Without ``allows_gaps``, old copies keep all log.
+        ``accept`` is the setting that accepts changes (unaccepted_changes.py).
 
         ``still_members`` raises Unavailable if the membership has changed. After such a change, a process that queries
         two of the new stores could miss an intent that is only on two of the old ones.
@@ -149,6 +153,7 @@ class Prune:
         self._thresholds = rooms.fitted(repack) if rooms and repack else repack
         self._still_members = still_members
         self._file_sets = file_sets
+        self._accept = accept
         self._times = MarkTimes(clock, boot)
         self._rooms = rooms or Rooms()
         self._surveyor = Surveyor(
@@ -161,8 +166,12 @@ class Prune:
         Raises Unavailable if fewer than two stores list completely, and Refused if a listing contradicts a mark.
         """
         marks = await read_marks(self._stores, self._keyring)
+        unaccepted = await read_unaccepted(self._stores, self._keyring, self._clock, self._file_sets, self._accept)
+        self._surveyor.unaccepted_since = min((each.since for each in unaccepted), default=None)
         seen = await self._surveyor.survey()
         report = PruneReport(dry_run, seen.verdict.kept, seen.verdict.wal_from, away=dict(seen.away))
+        report.unaccepted = unaccepted
+        report.notes += [each.note for each in unaccepted]
         report.single_moments = sorted(seen.verdict.singles)
         await self._check_listings(marks.marks, seen)
         postdated = list(filter(self._times.is_postdated, marks.marks))
@@ -497,6 +506,8 @@ class Prune:
         for name in sorted(by_set(seen.survey.listed[FILES])):
             if name not in self._file_sets:
                 report.files[name] = PrunedSet("all versions: the set is not in the settings")
+            elif report.unaccepted:
+                report.files[name] = PrunedSet("all versions", put_off="a change is not accepted yet")
             elif seen.verdict.blocked:
                 report.files[name] = PrunedSet("all versions", put_off=seen.verdict.blocked)
             elif not takes_manifest:

@@ -28,7 +28,8 @@ An old copy or a pinned snapshot needs only the log up to its own stop (vault/co
 
 A part of the log with an undecided loss (protect/reports/lost_commits.py) keeps its snapshots, and so its log and its
 files. If it has no snapshot, the last part before it that has one stays: that is the last state of its history that can
-be recovered. The last snapshot before an open fork (production/open_fork.py) stays too.
+be recovered. The last snapshot before an open fork (production/open_fork.py) stays too. So does the last one before
+changes that no person has accepted (unaccepted_changes.py), with all log after it.
 
 A manifest that was written after another prune's survey may still lose packs to that prune. The process that takes the
 snapshot detects this and withdraws it (vault/delete_intents.py), unless it crashes first; a revision is never
@@ -62,6 +63,7 @@ from threefold.upkeep.prune.replay_needs import WalNeeds, ends_by_part, first_ne
 
 FORK_BYTES: Final = 2**30  # more than the largest WAL record: 1020 MiB (PostgreSQL: XLogRecordMaxSize)
 _FOR_LOSS: Final = "for a loss that is not accepted yet"
+_FOR_CHANGE: Final = "for the moment before a change that is not accepted yet"
 _FOR_FORK: Final = "for the point at which a copy has left the log"
 
 Sizes = Mapping[str, Mapping[str, int]]  # key → store → bytes
@@ -83,6 +85,7 @@ class PruneSurvey:
     endangered: Collection[str] = ()  # a part is not known to be on two stores, or another prune may be deleting it
     with_loss: Collection[int] = ()  # the parts of the log that have an undecided loss
     open_fork: tuple[int, int] | None = None  # its part and its LSN
+    unaccepted_since: datetime | None = None  # the start of the earliest change that no person has accepted
     records: CopyRecords = field(default_factory=CopyRecords)
     tails: Mapping[int, Lsn] = field(default_factory=dict)  # part of the log → where its last segments begin
     allows_gaps: bool = True  # every process knows them
@@ -119,13 +122,14 @@ def decide_prune(
     by_policy = kept(sure, policy, now) | kept(usable, policy, now)
     for_loss = {each.id: _FOR_LOSS for each in usable if each.part in held}
     for_fork = _kept_for_fork(survey.open_fork, sure) | _kept_for_fork(survey.open_fork, usable)
-    found = PruneDecision(for_fork | by_policy | for_loss | _pinned(survey, heads))
+    for_change = _kept_for_change(survey.unaccepted_since, sure) | _kept_for_change(survey.unaccepted_since, usable)
+    found = PruneDecision(for_fork | for_change | by_policy | for_loss | _pinned(survey, heads))
     found.heads = sorted(found.kept)
     _keep_other_revisions(found, survey, replaced)
     _keep_unusable(found, survey, replaced, window_begin(sure or usable, policy, now))
 
     # These snapshots need all the log after them. Any other one needs only the log up to its own stop.
-    replayed = {*for_fork, *kept(sure, with_log(policy), now), *kept(usable, with_log(policy), now)}
+    replayed = {*for_fork, *for_change, *kept(sure, with_log(policy), now), *kept(usable, with_log(policy), now)}
     replayed |= {name for name in found.kept if name in survey.unusable or survey.summaries[name].part in held}
     found.kept |= _pinned(survey, survey.summaries.keys() - replaced - found.kept.keys())  # also if it is unusable
 
@@ -196,6 +200,15 @@ def _kept_for_fork(fork: tuple[int, int] | None, snapshots: Collection[Summary])
         return {}
     newest = max(earlier, key=lambda each: each.stop)
     return {newest.id: _FOR_FORK}
+
+
+def _kept_for_change(since: datetime | None, snapshots: Collection[Summary]) -> dict[str, str]:
+    """Return the newest snapshot before ``since``, or else the oldest one, with the reason to keep it."""
+    if since is None or not snapshots:
+        return {}
+    oldest_first = sorted(snapshots, key=lambda each: (each.part, each.stop))
+    earlier = [each for each in oldest_first if each.stopped <= since]
+    return {(earlier or oldest_first[:1])[-1].id: _FOR_CHANGE}
 
 
 def _wanted_log(survey: PruneSurvey, staying: Collection[str], replayed: Collection[str]) -> WalNeeds:

@@ -13,6 +13,7 @@ import asyncio
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
 from itertools import product
 from typing import Final
 
@@ -77,6 +78,7 @@ class Surveyor:
         allows_gaps: bool = True,
     ) -> None:
         self.manifests: dict[str, Manifest] = {}  # all manifests read so far; manifests are immutable
+        self.unaccepted_since: datetime | None = None  # as in `PruneSurvey`
         self.file_sets = FileSets(stores, keyring, clock)
         self._stores = stores
         self._keyring = keyring
@@ -140,6 +142,7 @@ class Surveyor:
             endangered=endangered,
             with_loss={each.part.number for each in losses if each.undecided},
             open_fork=fork.position if fork else None,
+            unaccepted_since=self.unaccepted_since,
             records=records,
             tails={part: _tail(each) for part, each in extents.items() if isinstance(each, Extent)},
             allows_gaps=self._allows_gaps,

@@ -11,19 +11,30 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby, islice
+from math import inf
 from typing import Final, NamedTuple
 
 from threefold.kernel.output.finding import Finding
-from threefold.kernel.output.remedy import Command, Remedy
+from threefold.kernel.output.remedy import Command, ManualPage, Remedy
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 from threefold.protect.applications.acceptance import accept_hint, is_accepted, quoted
 from threefold.protect.files.rows.lacking_files import Lacking
 from threefold.protect.reports.files_beacon import FilesProblemKind, files_problem
-from threefold.storage.files.file_version import shown, time_of
-from threefold.storage.files.set_objects import JournalEntry, JournalSummary, NoticeKind, SetNotice, Volume
+from threefold.protect.reports.suspected_attack import attack_remedy
+from threefold.storage.files.file_version import Version, shown, time_of
+from threefold.storage.files.replacements import AT_ONCE_US
+from threefold.storage.files.set_objects import (
+    CHANGES_TO_ACCEPT,
+    JournalEntry,
+    JournalSummary,
+    NoticeKind,
+    SetNotice,
+    Volume,
+)
 from threefold.storage.files.unsaved_uploads import unsaved_notice, unsaved_notices
 from threefold.storage.quorum.log_parts import part_of
+from threefold.storage.stores.keeping import ATTACK_PAGE
 
 _MAX_NOTICES: Final = 20  # of one kind at a time
 _MAX_NAMED: Final = 3
@@ -31,10 +42,15 @@ _SQLITE_SIDE_FILE: Final = re.compile(r"(?<=[^/])-(wal|shm|journal)$")
 _PROBLEMS: Final = {
     NoticeKind.MISSING: FilesProblemKind.ROOT_MISSING,
     NoticeKind.MASS_CHANGE: FilesProblemKind.MASS_CHANGE,
+    NoticeKind.ENCRYPTED: FilesProblemKind.ENCRYPTED,
     NoticeKind.LINK: FilesProblemKind.LINK_OUT,
     NoticeKind.OPEN: FilesProblemKind.OPEN_FILE,
     NoticeKind.BUSY: FilesProblemKind.BUSY_FILE,
     NoticeKind.UNWATCHED: FilesProblemKind.TOO_FEW_WATCHES,
+}
+_WHAT_CHANGED: Final = {
+    NoticeKind.MASS_CHANGE: "{files} were deleted or rewritten from {since} on",
+    NoticeKind.ENCRYPTED: "suspected attack: ransomware may have encrypted at least {files} from {since} on",
 }
 
 
@@ -53,7 +69,10 @@ class Missing(NamedTuple):
 
 
 class MassChange(NamedTuple):
-    """Many files were deleted or rewritten from ``since_us`` on. ``found_us`` identifies the event."""
+    """So many files were deleted, rewritten or encrypted from ``since_us`` on. ``found_us`` identifies the event.
+
+    With 0 files, it has turned out to be a move.
+    """
 
     files: int
     since_us: int
@@ -71,6 +90,7 @@ class ObservedSet:
     volumes: tuple[Volume, ...] = ()
     missing: tuple[Missing, ...] = ()
     mass_change: MassChange | None = None
+    encrypted: MassChange | None = None
     links: Mapping[bytes, bytes] = field(default_factory=dict)
     still_open: Mapping[bytes, int] = field(default_factory=dict)
     deferred: frozenset[bytes] = frozenset()
@@ -105,7 +125,6 @@ class GapBook:
         self, name: str, location: str, accept: Sequence[str], summary: JournalSummary, run: int, line: int
     ) -> None:
         """Start the run ``run`` of the set ``name`` with the gaps that the journal's ``summary`` has as open."""
-        self.problems: tuple[Finding, ...] = ()
         self.accepted: tuple[str, ...] = ()
         self.lacking = unsaved_notices(summary.notices.values())
         self._name = name
@@ -115,7 +134,13 @@ class GapBook:
         self._lasting = {(each.kind, each.path): each for each in summary.notices.values() if not each.until_us}
         self._unsent: dict[object, SetNotice] = {}
         self._sent_volumes = summary.volumes
+        self._known_us = summary.known_us
+        self._recoveries = {each.line: each.recovery or "" for each in summary.branches.values()}
+        changes = (each for each in summary.notices.values() if each.kind in CHANGES_TO_ACCEPT)
+        self._doubtful_from_us = min((each.since_us for each in changes if each.until_us < each.since_us), default=inf)
         self._observed: ObservedSet | None = None
+        encrypted = self._change(NoticeKind.ENCRYPTED, None)  # reported before the first scan too
+        self.problems: tuple[Finding, ...] = tuple(files_problem(gap.kind, gap.text, gap.hint) for gap in encrypted)
 
     @property
     def has_news(self) -> bool:
@@ -125,6 +150,11 @@ class GapBook:
     def accepts(self, missing: Missing) -> bool:
         """Return whether the settings accept that the missing files of this place count as deleted."""
         return self._is_accepted(self._key(NoticeKind.MISSING, missing.path, missing.since_us))
+
+    def may_be_left_out(self, version: Version) -> bool:
+        """Decide whether a recovery may have left out this version, because it followed an unaccepted change."""
+        is_inherited = self._recoveries.get(version.line, "") != self._recoveries.get(self._line, "")
+        return is_inherited and version.changed_us >= self._doubtful_from_us - AT_ONCE_US
 
     def unseen(self, since_us: int, until_us: int) -> None:
         """Record the period in which no agent watched the set, whose changes the first scan of this run finds."""
@@ -172,31 +202,41 @@ class GapBook:
         """
         ended, self._lasting = self._lasting, {}
         for gap in gaps:
-            old = ended.pop((gap.kind, gap.path)) if self._continues(ended.get((gap.kind, gap.path))) else None
+            old = ended.get((gap.kind, gap.path))
+            old = ended.pop((gap.kind, gap.path)) if old and self._goes_on_in(old, gap) else None
             new = old or SetNotice(gap.kind, gap.path, self._run, gap.since_us or began_us, 0, self._line)
             text = old.text if old and gap.kind == NoticeKind.MISSING else gap.text  # a recovery gives its time too
             new = self._lasting[gap.kind, gap.path] = new._replace(text=text, key=gap.key)
             if new != old:
                 self._record(new)
         for each in ended.values():
-            self._record(each._replace(until_us=now_us))
+            self._record(each._replace(until_us=self._end_us(each, now_us)))
+
+    def _goes_on_in(self, notice: SetNotice, gap: ProtectionGap) -> bool:
+        """Decide whether a gap continues a notice. A change does not if it is a new one, or has begun earlier."""
+        if notice.kind in CHANGES_TO_ACCEPT and (self._is_accepted(notice.key) or gap.since_us != notice.since_us):
+            return False
+        return self._continues(notice)
 
     def _is_accepted(self, key: str) -> bool:
         """Decide whether the setting `accept` covers the gap with this key.
 
-        Accepting an event (missing files, a mass change) leaves no line in the status, so a value with ``*`` has to
+        Accepting an event (missing or changed files) leaves no line in the status, so a value with ``*`` has to
         name its kind for that.
         """
         kind = key.partition(":")[0]
-        is_event = kind in {NoticeKind.MISSING, NoticeKind.MASS_CHANGE}
+        is_event = kind == NoticeKind.MISSING or kind in CHANGES_TO_ACCEPT
         return is_accepted(key, (each for each in self._accept if not is_event or each.startswith(f"{kind}:")))
 
-    def _continues(self, notice: SetNotice | None) -> bool:
+    def _continues(self, notice: SetNotice) -> bool:
         """Decide whether a notice belongs to this run's history, so that its gap can go on.
 
-        A recovery to an earlier moment begins a new part of the log, and with it another history.
+        A recovery to an earlier moment begins a new part of the log, and with it another history. A change
+        that a person has to accept outlasts a new part, but no recovery, which judges the files itself.
         """
-        return notice is not None and part_of(notice.line) == part_of(self._line)
+        if notice.kind in CHANGES_TO_ACCEPT:
+            return self._recoveries.get(notice.line, "") == self._recoveries.get(self._line, "")
+        return part_of(notice.line) == part_of(self._line)
 
     def _record(self, notice: SetNotice) -> None:
         """Queue a new or changed notice for the next entry of the journal."""
@@ -205,8 +245,8 @@ class GapBook:
     def _gaps(self, observed: ObservedSet) -> Iterator[ProtectionGap]:
         """Yield all gaps that follow from the set's state, those of one kind together."""
         yield from map(self._missing, observed.missing)
-        if (mass := self._mass_change(observed.mass_change)) and not self._is_accepted(mass.key):
-            yield mass
+        yield from self._change(NoticeKind.ENCRYPTED, observed.encrypted)
+        yield from self._change(NoticeKind.MASS_CHANGE, observed.mass_change)
         links = sorted(observed.links.items())
         names = (shown(path) for path, _ in links if not self._is_accepted(self._key(NoticeKind.LINK, path)))
         to_follow = ", ".join(map(quoted, islice(names, _MAX_NOTICES)))
@@ -244,29 +284,46 @@ class GapBook:
         )
         return ProtectionGap(NoticeKind.MISSING, path, text, hint, key, missing.since_us)
 
-    def _mass_change(self, mass: MassChange | None) -> ProtectionGap | None:
-        """Describe the newest mass change as a gap, or return None if there is none.
+    def _change(self, kind: NoticeKind, found: MassChange | None) -> Iterator[ProtectionGap]:
+        """Yield the gap of the newest mass change or encryption, unless it is accepted.
 
-        That of an earlier run lasts until it is accepted, unless a recovery has gone back in time since.
+        That of an earlier run lasts until it is accepted, or a recovery has followed it.
         """
-        old = self._lasting.get((NoticeKind.MASS_CHANGE, ""))
+        old = self._lasting.get((kind, ""))
         if old is not None and (not self._continues(old) or self._is_accepted(old.key)):
             old = None
-        if mass is not None:
-            key, since_us = self._key(NoticeKind.MASS_CHANGE, b"", mass.found_us), mass.since_us
-            text = f"{plural(mass.files, 'file')} were deleted or rewritten from {_second(since_us)} on"
-            if old is not None and _second(old.since_us) < _second(since_us):
-                text += f", and others from {_second(old.since_us)} on"
-        elif old is not None:
+        if found is not None and found.files:
+            key = self._key(kind, b"", found.found_us)
+            since_us = min(found.since_us, old.since_us) if old else found.since_us
+            text = _WHAT_CHANGED[kind].format(files=plural(found.files, "file"), since=_second(found.since_us))
+            if _second(since_us) < _second(found.since_us):
+                text += f", and others from {_second(since_us)} on"
+        elif old is not None and not self._was_a_move(old, found):
             key, since_us, text = old.key, old.since_us, old.text
         else:
-            return None
-        hint = Remedy(
-            "until they expire, the earlier versions are kept: ",
+            return
+        if self._is_accepted(key):
+            return
+        hint: str = Remedy(
+            "this can be ransomware (",
+            ManualPage(ATTACK_PAGE),
+            "). Prune keeps the earlier versions: ",
             Command("files restore", self._name, "--at", _second(since_us), "--into", "DIR"),
             f"; if the change was intended, {accept_hint(key)}",
         )
-        return ProtectionGap(NoticeKind.MASS_CHANGE, "", text, hint, key, since_us)
+        yield ProtectionGap(kind, "", text, attack_remedy(key) if kind is NoticeKind.ENCRYPTED else hint, key, since_us)
+
+    def _was_a_move(self, notice: SetNotice, found: MassChange | None) -> bool:
+        """Decide whether all of a notice is about deleted files that have appeared at other paths since."""
+        return found is not None and notice.run == self._run and notice.since_us >= found.since_us
+
+    def _end_us(self, notice: SetNotice, now_us: int) -> int:
+        """Return the end of a notice whose gap is gone. That of an accepted change covers no change of this run."""
+        if notice.kind not in CHANGES_TO_ACCEPT:
+            return now_us
+        if not self._is_accepted(notice.key):
+            return notice.since_us - 1
+        return max(self._known_us, notice.since_us)
 
     def _link(self, path: bytes, target: bytes, to_follow: str) -> ProtectionGap:
         """Describe the gap of a link that leads out of the set.

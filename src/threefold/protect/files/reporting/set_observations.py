@@ -17,10 +17,13 @@ from typing import Final, NamedTuple
 
 from threefold.kernel.output import words
 from threefold.kernel.output.finding import Finding
-from threefold.protect.files.reporting.gaps import MassChange, exclusion_of
+from threefold.protect.files.reporting.encryption import EncryptionDetector
+from threefold.protect.files.reporting.gaps import exclusion_of
+from threefold.protect.files.reporting.lost_files import LostFiles
 from threefold.protect.files.sources.path_changes import HAS_KEY, UNREADABLE_MAX, PathChange, is_within
 from threefold.protect.reports.files_beacon import BusyFile, FilesProblemKind, files_problem
 from threefold.storage.files.file_version import Kind, Version, shown
+from threefold.storage.files.replacements import FileChange
 
 _PAUSE_US: Final = 120_000_000  # a longer pause between two changes begins the count again
 _QUIET_US: Final = 600_000_000  # after this long without a change, a file is no longer busy
@@ -33,9 +36,6 @@ _DEFERRED_READ_BYTES: Final = 32_000_000  # of all counted appends together
 _SMALL_BYTES: Final = 256 * 1024
 _PART_BYTES: Final = 64 * 1024  # a file that grows in larger steps is an upload in parts, which its commit needs
 _MAX_COUNTED: Final = 10_000
-
-_MASS_WINDOW_US: Final = 600_000_000
-_MASS_FILES: Final = (20, 10_000)  # a mass change is a quarter of the set's files, kept between these numbers
 
 
 class _Count(NamedTuple):
@@ -118,7 +118,7 @@ class BusyFiles:
 
 
 class SetObservations:
-    """What the agent has observed about one set: its size, its busy and unreadable files, and mass changes.
+    """What the agent has observed about one set: its size, and its busy, unreadable, lost and encrypted files.
 
     It outlasts the set's keepers. Times are those of the primary's clock.
     """
@@ -127,19 +127,12 @@ class SetObservations:
         """Start with nothing observed. ``location`` is the set's path or URL, for messages."""
         self.files = self.size = 0
         self.busy = BusyFiles()
-        self.mass_change: MassChange | None = None
+        self.losses = LostFiles()
+        self.encryption = EncryptionDetector()
         self.is_empty_bucket = False
         self.failure: Finding | None = None
         self.unreadable: dict[bytes, tuple[PathChange, str]] = {}
         self._location = location
-        self._window_us = self._window_files = self._moved = self._first_lost_us = 0
-        self._lost: set[bytes] = set()
-        self._accepted = 0
-        self._short_lived = 0  # new files that were deleted again, less those that have come since
-
-    def accept_deletions(self, files: int) -> None:
-        """Note that the administrator has accepted the loss of this many files, so their deletion is no mass change."""
-        self._accepted += files
 
     def cannot_read(self, change: PathChange, error: OSError) -> None:
         """Remember a path as unreadable, with its change and the reason, unless `UNREADABLE_MAX` are known already."""
@@ -152,51 +145,32 @@ class SetObservations:
             del self.unreadable[path]
 
     def stored(
-        self, version: Version, previous: Version | None, now_us: int, *, moved: bool, appended: bool = False
+        self,
+        version: Version,
+        previous: Version | None,
+        now_us: int,
+        *,
+        moved: bool,
+        appended: bool = False,
+        returned: bool = False,
     ) -> None:
-        """Count a newly stored version in the set's figures, and in the detection of busy files and mass changes.
+        """Count a newly stored version in the set's figures, and in the detection of busy, lost and encrypted files.
 
-        ``moved`` says that another path had this content. ``appended`` is as in `BusyFiles.stored`.
+        ``moved`` says that another path had this content, and ``returned`` that a recovery has undone a change.
+        ``appended`` is as in `BusyFiles.stored`.
         """
         self.busy.stored(version, previous, now_us, appended=appended)
-        if now_us - self._window_us > _MASS_WINDOW_US:
-            self._window_us, self._window_files, self._moved, self._lost = now_us, self.files, 0, set()
-            self._short_lived = self._first_lost_us = 0
         if version.kind is Kind.FILE:
-            self.files, self.size = self.files + 1, self.size + version.size
-            self._window_files = max(self._window_files, self.files)
-            self._moved += moved and previous is None
-            self._short_lived = max(self._short_lived - (previous is None), 0)
+            self.files += 1
+            self.size += version.size
         if previous is not None and previous.kind is Kind.FILE:
-            self.files, self.size = self.files - 1, self.size - previous.size
-            if version.data != previous.data and len(self._lost) < 10 * _MASS_FILES[1]:
-                self._count_lost(version, previous, now_us)
-
-    def _count_lost(self, version: Version, previous: Version, now_us: int) -> None:
-        """Count a deleted or rewritten file, and set ``mass_change`` if too many are lost within ten minutes.
-
-        Accepted deletions and moved files do not count. Temporary files that follow each other count as one.
-        """
-        if version.kind is Kind.DELETED and self._accepted:
-            self._accepted -= 1
+            self.files -= 1
+            self.size -= previous.size
+        if returned and previous is not None:
             return
-        if version.kind is Kind.DELETED and self._moved:
-            self._moved -= 1
-            return
-        is_new = previous.watched and now_us - previous.changed_us < _MASS_WINDOW_US and version.path not in self._lost
-        if is_new and version.kind is Kind.FILE and not previous.size:
-            return  # it was read before its first write
-        if not self._lost and not self._short_lived:
-            self._window_us = self._first_lost_us = now_us
-        self._first_lost_us = min(self._first_lost_us, version.changed_us)
-        if is_new and version.kind is Kind.DELETED:
-            self._short_lived += 1
-        else:
-            self._lost.add(version.path)
-        if (lost := len(self._lost) + self._short_lived) >= min(
-            max(self._window_files // 4, _MASS_FILES[0]), _MASS_FILES[1]
-        ):
-            self.mass_change = MassChange(lost, self._first_lost_us, self._window_us)
+        self.losses.add(FileChange(previous, version), now_us, self.files, is_known=moved or returned)
+        if not returned:
+            self.encryption.add([FileChange(previous, version)])
 
     def problems(self) -> Iterator[Finding]:
         """Yield the problems that the administrator cannot accept: a failure, an empty bucket, and unreadable files.

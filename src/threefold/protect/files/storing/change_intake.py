@@ -81,6 +81,11 @@ class ChangeBacklog(Scratch):
         """Return the paths of up to ``count`` files in the backlog that are not taken yet, without deletions."""
         return [path for (path,) in self.query("SELECT path FROM changes WHERE gone = 0 LIMIT ?", count)]
 
+    def first(self, count: int) -> list[PathChange]:
+        """Return up to ``count`` changed paths and as many deleted ones, and leave them in the backlog."""
+        statement = "SELECT * FROM changes WHERE gone = ? LIMIT ?"
+        return [_change_in(row) for gone in (False, True) for row in self.query(statement, gone, count)]
+
     def take(self, files: int, size: int) -> list[PathChange]:
         """Remove and return the next changes to store: up to ``files`` of them and ``size`` bytes, but at least one.
 
@@ -111,7 +116,11 @@ class ChangeBacklog(Scratch):
     def _remove(self, rows: Sequence[Any]) -> list[PathChange]:
         """Delete these rows from the backlog's table, and return them as changes."""
         self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])
-        return [PathChange(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:]) for row in rows]
+        return list(map(_change_in, rows))
+
+
+def _change_in(row: Sequence[Any]) -> PathChange:
+    return PathChange(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:])
 
 
 def _up_to(rows: Sequence[Any], size: int) -> Sequence[Any]:

@@ -38,6 +38,7 @@ from threefold.protect.files.sources.path_changes import WAIT_FILES, Noticed, Pa
 from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.batch import Batch, ReadContext
 from threefold.protect.files.storing.change_intake import ChangeBacklog, Intake
+from threefold.protect.files.storing.encryption_watch import EncryptionWatch
 from threefold.protect.files.storing.healer import Healer
 from threefold.protect.files.storing.recorder import JournalRecorder, Lane, SetProgress, begin_recording
 from threefold.protect.files.storing.reporter import Reporter
@@ -56,6 +57,7 @@ _RESTORED_BYTES: Final = 64 * 2**20  # read for one entry; the backlog waits dur
 _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
+_BACKLOG_SAMPLE: Final = 100
 _STOP_S: Final = 2.0  # for the last entry of a run
 # The pause after storing the open and busy files: this many times as long as that took, and at most these seconds.
 _DEFERRED_PAUSE: Final = (4, 60.0)
@@ -111,6 +113,7 @@ class Keeper:
         self._is_backlog_sent = False  # an entry has all of ``_from_backlog``, and is not settled yet
         self._scanned = self._first_copy = False
         self._store_seconds = 0.0
+        self._sampled_at_files = 0
         self._wake = asyncio.Event()
         self._wake_backlog = asyncio.Event()
 
@@ -194,6 +197,7 @@ class Keeper:
                 self._ticks(recorder),
                 self._check_regularly(recorder),
                 review_regularly(self._set, recorder.stored, self._observer),
+                EncryptionWatch(stores, reading, self._primary, self._condition, self._new_in_backlog).run(),
             )
             tasks = list(map(asyncio.create_task, work))
             if self._set.heals:
@@ -235,7 +239,7 @@ class Keeper:
             line=recorder.completeness.line,
             now_us=self._primary.now_us,
             is_accepted=recorder.gaps.accepts,
-            on_accepted=self._condition.accept_deletions,
+            on_accepted=self._condition.losses.accept_deletions,
         )
 
     # --- confirming ---
@@ -425,6 +429,14 @@ class Keeper:
         self._restored.done(changes)
         self._wake_backlog.set()
 
+    def _new_in_backlog(self) -> list[PathChange]:
+        """Return the first changes of the backlog, if it has grown since the last call."""
+        has_grown = self._backlog.files > self._sampled_at_files
+        self._sampled_at_files = self._backlog.files
+        if not has_grown or self._first_copy:
+            return []
+        return [*self._from_backlog[:_BACKLOG_SAMPLE], *self._backlog.first(_BACKLOG_SAMPLE)]
+
     async def _take_backlog(self) -> Sequence[PathChange]:
         """Take the changes for one entry from the backlog, and remember them as being stored."""
         rate = quorum_rate(self._set.stores.stores.values())
@@ -513,6 +525,8 @@ class Keeper:
         if not self._scanned:  # until its first scan, this run repeats what the earlier ones have recorded
             return SetProgress(recorder.completeness.up_to, recorder.completeness.pending, 0, unstored)
         now_us = self._primary.now_us()
+        if not self._observer.noticed.trees:  # such a tree may have the files that seem to be deleted
+            self._condition.losses.review(self._backlog.files - (len(self._from_backlog) if is_sent else 0))
         observed = self._reporter.observed(self._absence)
         round_began_us = min([now_us, *(each.at_us for each in self._round)])
         recorder.gaps.update(observed, round_began_us, now_us)

@@ -313,7 +313,12 @@ class JournalRecorder:
         now_us = self._primary.now_us()
         versions = [self._stamped(each, now_us) for each in reads]
         for read, version in zip(reads, versions, strict=True):
-            self._condition.stored(version, read.previous, now_us, moved=bool(read.reused), appended=read.appended)
+            has_returned = self.stored.has_returned(version, read.previous)
+            if read.previous and not version.watched and version.kind is Kind.DELETED:
+                has_returned = self.gaps.may_be_left_out(read.previous)
+            self._condition.stored(
+                version, read.previous, now_us, moved=bool(read.reused), appended=read.appended, returned=has_returned
+            )
         records = b"".join(map(encode, versions))
         released = {name for each in reads if each.previous for name in each.previous.chunks}
         named = {name for each in versions for name in each.chunks}

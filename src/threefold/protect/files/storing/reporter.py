@@ -82,7 +82,7 @@ class Reporter:
             first_copy=first_copy and (bool(backlog.files) or starting),
             problems=(*self._stalled(recorder), *condition.problems(), *(gaps.problems if gaps else ())),
             accepted=gaps.accepted if gaps else (),
-            notes=tuple(filter(None, [self._observer.usage.advice])),
+            notes=tuple(filter(None, [self._observer.usage.advice, condition.losses.move_note])),
             busy_files=condition.busy.slowest(),
             watches=self._observer.usage.folders,
             has_fanotify=self._observer.usage.has_fanotify,
@@ -94,7 +94,8 @@ class Reporter:
         source, busy = self._set.source, self._condition.busy
         return ObservedSet(
             *(absence.state if absence else ((), ())),
-            mass_change=self._condition.mass_change,
+            mass_change=self._condition.losses.mass_change,
+            encrypted=self._condition.encryption.found,
             links=source.links.found.copy() if isinstance(source, FolderSource) else {},
             still_open=self._observer.still_open(),
             deferred=frozenset(busy.deferred),

@@ -68,6 +68,13 @@ class StoredFiles:
             return False
         return (version.kind, version.size, version.mtime_ns) == (found.kind, found.size, found.mtime_ns)
 
+    def has_returned(self, version: Version, previous: Version | None) -> bool:
+        """Decide whether a scan after a recovery has found a file with content that its path had earlier."""
+        if version.watched or not (self._lineage and self._lineage.has_recovery):
+            return False
+        is_changed = version.kind is Kind.FILE and (previous is None or previous.data != version.data)
+        return is_changed and any(each.data == version.data for each in self.versions(version.path))
+
     def files(self, tree: bytes) -> Iterator[bytes]:
         """Return the paths of the stored regular files at and below a path, in tree order."""
         current = chain.from_iterable(map(VersionPage.items, self._pages(tree)))
