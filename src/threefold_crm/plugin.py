@@ -53,6 +53,11 @@ class _Plugin:
 
         return INTERNAL_TABLES
 
+    def internal_names(self) -> tuple[str, ...]:
+        from threefold_crm.wiring.internal_tables import INTERNAL
+
+        return ("edge.*", *(f"crm.{name}" for name in INTERNAL))
+
     async def undo_rules(self, parts: Components, session: UndoSession) -> ApplicationRules:
         from threefold_crm.wiring.undo_rules import rules_for
 

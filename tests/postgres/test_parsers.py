@@ -153,7 +153,7 @@ def test_record_parsers_give_a_result_or_a_named_error(written: Written, seed: i
             lambda data, at: wal.first_whole_record_after(data, at=at, **WHERE),
             lambda data, _: list(timed_records(data, **WHERE)),
             lambda data, _: keep_tablespaces_inside(bytearray(data), **WHERE),
-            lambda data, _: list(map(invalid_mark, find_records(data, [UPDATE_IN_PLACE], **WHERE))),
+            lambda data, _: [invalid_mark(each.raw, 0) for each in find_records(data, [UPDATE_IN_PLACE], **WHERE)],
             lambda data, _: list(class_rows(data, FORMATS[written.major].wal_magic)),
         ):
             outcome(parse, data, at)

@@ -48,6 +48,9 @@ class CrmPlugin(Protocol):
     def internal_tables(self) -> str:
         """Return a query for the OIDs of the CRM's tables whose changes `threefold records` does not list."""
 
+    def internal_names(self) -> tuple[str, ...]:
+        """Return the same tables as patterns of their names, for a reader that has no database to ask."""
+
     async def undo_rules(self, parts: Components, session: UndoSession) -> ApplicationRules:
         """Read the rules that `threefold records` must follow in the CRM's database, such as who was erased."""
 

@@ -10,8 +10,8 @@ from tests.support.plain_output import assert_plain, unwrapped
 from tests.support.statuses import NOW, SERVER_ABSENT, status_of
 from threefold.cli.shared.output import Output
 from threefold.cli.status import summary
-from threefold.features.undo.alerts.beacon import WatchState
 from threefold.features.undo.undo_health import Watcher
+from threefold.features.undo.watcher_beacon import WatchState
 from threefold.health.rules.files_condition import SetCondition
 from threefold.health.rules.judgement import Core, Setup, Surroundings, degraded, judge
 from threefold.health.rules.protection import Commits, LeaderSeen

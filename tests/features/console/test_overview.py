@@ -27,8 +27,8 @@ from threefold.features.console.pages import overview_page, systems_page
 from threefold.features.console.pages.overview_flow import picture_of
 from threefold.features.console.pages.overview_page import charts_of
 from threefold.features.console.shown_systems import CURRENT_S
-from threefold.features.undo.alerts.beacon import Alert, WatchState
 from threefold.features.undo.undo_health import Watcher
+from threefold.features.undo.watcher_beacon import Alert, WatchState
 from threefold.health.rules.files_condition import assess_files
 from threefold.health.rules.protection import Commits, LeaderSeen
 from threefold.health.status.status_lines import SetupItem

@@ -6,10 +6,10 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.features.undo.alerts.beacon import WatchState
-from threefold.features.undo.alerts.change_detector import AlertRules
+from threefold.features.undo.log.alert_rules import AlertRules
 from threefold.features.undo.records_results import TableCounts
 from threefold.features.undo.undo_health import watcher_lines, watcher_of
+from threefold.features.undo.watcher_beacon import WatchState
 from threefold.kernel.errors import Unavailable
 from threefold.settings.sections.alerts_section import AlertsSection
 

@@ -18,8 +18,8 @@ from tests.support.postgres.suspended import without_background_writer
 from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import Polls
-from threefold.features.undo.alerts.beacon import read_state
 from threefold.features.undo.alerts.log_follower import LogFollower
+from threefold.features.undo.watcher_beacon import read_state
 from threefold.kernel.protocols.webhook_signature import sign
 
 TABLES = "".join(

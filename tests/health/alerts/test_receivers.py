@@ -14,8 +14,8 @@ import pytest
 from tests.support.monitoring.receivers import PASSWORD, UNKNOWN_ADDRESS, mail_server, webhook
 from tests.support.processes import Process
 from tests.support.token_server import USER, oauth_smtp, token_server
-from threefold.features.undo.alerts.beacon import Alert
 from threefold.features.undo.undo_health import MassChangeSender
+from threefold.features.undo.watcher_beacon import Alert
 from threefold.health.alerts.alerts_wiring import channels_of
 from threefold.health.alerts.channels import deliver
 from threefold.health.alerts.messages import trial_message

@@ -26,7 +26,7 @@ WITH_TYPES = (
     "threefold.features.drill.new_machine",
     "threefold.protect.sites.agent_beacon",
     "threefold.features.standby.position",
-    "threefold.features.undo.alerts.beacon",
+    "threefold.features.undo.watcher_beacon",
     "threefold.health.monitor.faults",
     "threefold.host.process_table",
     "threefold.protect.reports.files_beacon",

@@ -21,7 +21,7 @@ from tests.support.sites import attachments
 from tests.support.sites.protect_process import HANG_S, Site, site
 from tests.support.waiting import until
 from threefold.features.console.recovered_copies import RecoveredCopy
-from threefold.features.undo.alerts.beacon import Alert, WatchState, write_state
+from threefold.features.undo.watcher_beacon import Alert, WatchState, write_state
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import list_keys

@@ -11,9 +11,9 @@ from threefold.cli.records.options import WatchOptions
 from threefold.cli.records.repeated_options import command_options
 from threefold.cli.shared.common import ask_opener, execute, until_signal
 from threefold.cli.shared.store_reload import StoreReload
-from threefold.features.undo.alerts.change_detector import AlertRules
 from threefold.features.undo.alerts.log_watcher import WATCHING, WatchHealth, WatchSetup, watch_log
 from threefold.features.undo.live_database import audit_trail, live_database
+from threefold.features.undo.log.alert_rules import AlertRules
 from threefold.features.undo.undo_health import MassChangeSender
 from threefold.features.undo.undo_session import RoleLogin
 from threefold.health.alerts.alerts_wiring import channels_of, check_secrets
@@ -89,7 +89,7 @@ def _setup(parts: Components, given: WatchOptions) -> WatchSetup:
         parts.clock,
         log_event,
         partial(live_database, parts, given.database, None if given.role is None else RoleLogin(given.role)),
-        AlertRules(alerts.rows, alerts.table_rows, alerts.table_percent, alerts.ignore),
+        AlertRules.of(alerts),
         MassChangeSender(parts.settings.system.name, channels).send if channels else None,
         alerts.interval.total_seconds(),
         audit_trail(parts).readable_entries,

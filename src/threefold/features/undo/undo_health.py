@@ -11,7 +11,7 @@ from dataclasses import asdict, dataclass
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
-from threefold.features.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state
+from threefold.features.undo.watcher_beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state
 from threefold.health.alerts.channels import Channel, deliver
 from threefold.health.alerts.messages import Message
 from threefold.health.facts.fact_cache import Fact, StoredFact

@@ -8,9 +8,10 @@ replace a record's bytes. Three modules use that: timed_records.py for commits a
 tablespace_records.py for CREATE TABLESPACE, and database_records.py for databases that are dropped or copied.
 
 To follow the changes of rows, splitter.py splits a stream of WAL into records, and heap.py decodes them into the events
-of heap_events.py. heap_counts.py counts the changed rows of each transaction. pg_class.py finds the names of relations
-in the WAL, in pages that page_images.py decompresses.
+of heap_events.py. heap_counts.py counts the changed rows of each transaction. heap_values.py also compares their old
+and new versions, by the rule of ciphertext.py. pg_class.py finds the names of relations in the WAL, in pages that
+page_images.py decompresses.
 
-For speed, compiled_source.py joins splitter.py, page_search.py, heap.py and heap_counts.py into one module that mypyc
+For speed, compiled_source.py joins splitter.py, page_search.py and the readers heap*.py into one module that mypyc
 compiles. Callers import these readers from readers.py, which takes the compiled ones if they were built.
 """

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 PREFIX: Final = "_wal_readers_"
-_MODULES: Final = ("splitter", "page_search", "heap", "heap_counts")
+_MODULES: Final = ("splitter", "page_search", "heap", "heap_counts", "heap_values")
 _INNER_IMPORT: Final = re.compile(
     rf"^from (?:__future__|threefold\.postgres\.wal\.(?:{'|'.join(_MODULES)})) import (?:\([^)]*\)|.*)$", re.MULTILINE
 )

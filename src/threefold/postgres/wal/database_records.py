@@ -16,8 +16,7 @@ import struct
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.postgres.wal.layout import PAGE_BYTES
-from threefold.postgres.wal.page_images import decompress_image
+from threefold.postgres.wal.page_images import row_of_page, whole_page
 from threefold.postgres.wal.record_search import HEADER_BYTES, WholeRecord
 from threefold.postgres.wal.splitter import invalid_wal
 
@@ -32,7 +31,6 @@ _SHARED_CATALOG: Final = struct.pack("<II", 1664, 0)  # pg_global, no database
 _ROW: Final = struct.Struct("<I64s12xi")
 CONNECTION_LIMIT_AT: Final = _ROW.size - 4
 _INVALID: Final = -2
-_ITEMS_AT, _ROW_HEADER_LENGTH_AT = 24, 22
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,15 +55,16 @@ def moves(copy: WholeRecord) -> bool:
     return copy.data[:4] == copy.data[8:12]
 
 
-def invalid_mark(update: WholeRecord) -> InvalidMark | None:
+def invalid_mark(raw: bytes, start: int) -> InvalidMark | None:
     """Return the database that the record of an update in place marks as invalid, or None for any other update.
 
-    Of the shared catalogs, only pg_database is updated in place. Raises Damaged if the record is malformed.
+    ``start`` is the record's LSN. Of the shared catalogs, only pg_database is updated in place. Raises Damaged if the
+    record is malformed.
     """
     try:
-        return _invalid_mark(update.raw)
+        return _invalid_mark(raw)
     except (struct.error, IndexError, ValueError):
-        raise invalid_wal(update.record.start) from None
+        raise invalid_wal(start) from None
 
 
 def _invalid_mark(raw: bytes) -> InvalidMark | None:
@@ -84,9 +83,8 @@ def _invalid_mark(raw: bytes) -> InvalidMark | None:
     main_at = len(raw) - _main_data_bytes(raw, at + 16)
     row = raw[main_at - row_bytes : main_at]
     if not row:
-        image = decompress_image(image_flags & _COMPRESSED, raw[main_at - image_bytes : main_at])
-        whole = image[:hole_at] + bytes(PAGE_BYTES - len(image)) + image[hole_at:]
-        row = _row(whole, int.from_bytes(raw[main_at : main_at + 2], "little"))
+        whole = whole_page(image_flags & _COMPRESSED, raw[main_at - image_bytes : main_at], hole_at)
+        _, row = row_of_page(whole, int.from_bytes(raw[main_at : main_at + 2], "little"))
     oid, name, limit = _ROW.unpack_from(row.ljust(_ROW.size, b"\0"))
     return InvalidMark(oid, name.rstrip(b"\0").decode(errors="backslashreplace"), page) if limit == _INVALID else None
 
@@ -96,10 +94,3 @@ def _main_data_bytes(raw: bytes, at: int) -> int:
     while raw[at] in {252, 253}:  # the top-level transaction, the origin
         at += 5 if raw[at] == 252 else 3
     return raw[at + 1] if raw[at] == 255 else int.from_bytes(raw[at + 1 : at + 5], "little")
-
-
-def _row(page: bytes, offset: int) -> bytes:
-    """Return the data of the row with the number ``offset`` in a page, up to the page's end (storage/itemid.h)."""
-    item = _ITEMS_AT + 4 * (offset - 1)
-    begin = int.from_bytes(page[item : item + 2], "little") & 0x7FFF
-    return page[begin + page[begin + _ROW_HEADER_LENGTH_AT] :]

@@ -29,15 +29,15 @@ _RM_XLOG: Final = 0
 _RM_XACT: Final = 1
 _RM_SMGR: Final = 2
 _RM_STANDBY: Final = 8
-_RM_HEAP2: Final = 9
-_RM_HEAP: Final = 10
+RM_HEAP2: Final = 9
+RM_HEAP: Final = 10
 
 INSERT: Final = 0x00
 DELETE: Final = 0x10
 UPDATE: Final = 0x20
 MULTI_INSERT: Final = 0x50
 _HOT_UPDATE: Final = 0x40
-_INIT_PAGE: Final = 0x80
+INIT_PAGE: Final = 0x80
 DELETE_IS_SUPER: Final = 0x08  # removes the row of an INSERT ... ON CONFLICT that lost a race
 DELETE_IS_MOVE: Final = 0x10
 
@@ -117,7 +117,9 @@ class HeapDecoder(WalSplitter):
         self.old_block: i64 = 0
         self.compression: i64 = 0  # of block 0's image
         self.image_bytes: i64 = 0
+        self.data_bytes: i64 = 0
         self.payload: i64 = 0  # the index of block 0's image and data
+        self.main: i64 = 0  # the index of the main data
         self._record_end: i64 = 0
         # Set for `on_end`.
         self.subtransactions: tuple[int, ...] = ()
@@ -154,13 +156,13 @@ class HeapDecoder(WalSplitter):
         """Pass one complete WAL record to the ``on_`` method for its type, or ignore it if there is none."""
         manager: i64 = data[at + 17]
         operation: i64 = data[at + 16] & 0x70
-        if manager > _RM_HEAP:
+        if manager > RM_HEAP:
             return
-        if manager == _RM_HEAP and (operation <= UPDATE or operation == _HOT_UPDATE):
+        if manager == RM_HEAP and (operation <= UPDATE or operation == _HOT_UPDATE):
             self.on_rows(uint32(data, at + 4), UPDATE if operation == _HOT_UPDATE else operation, data, at, length)
-        elif manager == _RM_HEAP2 and operation == MULTI_INSERT:
+        elif manager == RM_HEAP2 and operation == MULTI_INSERT:
             self.on_rows(uint32(data, at + 4), operation, data, at, length)
-        elif manager >= _RM_HEAP2:
+        elif manager >= RM_HEAP2:
             if (
                 length > RECORD_HEADER + 1
                 and data[at + RECORD_HEADER] == 0
@@ -200,7 +202,8 @@ class HeapDecoder(WalSplitter):
                 index = self._parse_block(kind, data, index)
         self.require(index + main == self.payload and main >= min_main)
         self.payload = index
-        return at + length - main
+        self.main = at + length - main
+        return self.main
 
     def parse_rows(self, operation: i64, data: bytes, at: i64, length: i64) -> i64:
         """Parse the block references of a record that `on_rows` received, and return the index of its main data.
@@ -211,7 +214,7 @@ class HeapDecoder(WalSplitter):
             return self.parse_blocks(data, at, length, 2 if operation == INSERT else 8 if operation == DELETE else 14)
         main = self.parse_blocks(data, at, length, 4)
         rows = uint16(data, main + 2)
-        has_offsets = data[at + 16] & _INIT_PAGE == 0
+        has_offsets = data[at + 16] & INIT_PAGE == 0
         self.require(main + 4 + 2 * rows <= at + length if has_offsets else rows <= _MAX_ROWS_OF_PAGE)
         return main
 
@@ -223,7 +226,8 @@ class HeapDecoder(WalSplitter):
     def _parse_block(self, number: i64, data: bytes, index: i64) -> i64:
         """Parse the reference to block ``number`` at ``index`` into the attributes, and return the index after it."""
         flags: i64 = data[index + 1]
-        self.payload -= uint16(data, index + 2)
+        data_bytes = uint16(data, index + 2)
+        self.payload -= data_bytes
         index += 4
         compression: i64 = 0
         image_bytes: i64 = 0
@@ -240,6 +244,7 @@ class HeapDecoder(WalSplitter):
             self.block = self.old_block = uint32(data, index)
             self.compression = compression
             self.image_bytes = image_bytes
+            self.data_bytes = data_bytes
         elif flags & 0x0F == 0:  # the main fork
             self.old_block = uint32(data, index)
         return index + 4
@@ -339,7 +344,7 @@ class EventReader(HeapDecoder):
             self._add_row(xid, old, block | uint16(data, main + 12), False, whole)
         else:
             for number in range(uint16(data, main + 2)):
-                offset = number + 1 if data[at + 16] & _INIT_PAGE else uint16(data, main + 4 + 2 * number)
+                offset = number + 1 if data[at + 16] & INIT_PAGE else uint16(data, main + 4 + 2 * number)
                 self._add_row(xid, 0, block | offset, False, whole)
 
     def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:

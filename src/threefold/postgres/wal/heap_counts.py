@@ -31,7 +31,7 @@ COUNTED: Final = 2
 SELECTED: Final = 3
 
 FIRST_USER_OID: Final = 16384
-_PG_CLASS: Final = 1259
+PG_CLASS: Final = 1259
 
 
 class RelationFile:
@@ -48,14 +48,16 @@ class RelationFile:
         self.database = database
         self.number = number
         self.role: i64 = IGNORED if number < FIRST_USER_OID or database == 0 else UNKNOWN
-        self.is_pg_class = number == _PG_CLASS
+        self.is_pg_class = number == PG_CLASS
         self.added: i64 = 0
 
 
 class FileCounts:
     """The numbers of rows that one transaction has changed in one relation file.
 
-    ``moved`` counts the rows that left for another partition, where they count as inserted.
+    ``moved`` counts the rows that left for another partition, where they count as inserted. Only heap_values.py sets
+    ``encrypted``; ``writer``, the transaction that had written the last of these rows; and ``first_rows``, the data of
+    the first rows that a transaction inserts after a change of the schema.
     """
 
     def __init__(self, file: RelationFile) -> None:
@@ -65,6 +67,9 @@ class FileCounts:
         self.updated: i64 = 0
         self.deleted: i64 = 0
         self.moved: i64 = 0
+        self.encrypted: i64 = 0
+        self.writer: i64 = 0
+        self.first_rows: tuple[bytes, ...] = ()
 
 
 class SchemaSteps:
@@ -119,6 +124,9 @@ class CountedTransaction:
             ours.updated += theirs.updated
             ours.deleted += theirs.deleted
             ours.moved += theirs.moved
+            ours.encrypted += theirs.encrypted
+            ours.first_rows = ours.first_rows or theirs.first_rows
+            ours.writer = theirs.writer or ours.writer
         if other.schema is not None:
             steps = self.schema_steps()
             steps.in_order = False

@@ -1,10 +1,11 @@
-"""Decompresses the page images in WAL records (wal_compression). Pure.
+"""Decompresses the page images in WAL records (wal_compression), and reads the rows of a page. Pure.
 
 Only a few catalog pages are read, so pglz and LZ4 need no library.
 """
 
 from __future__ import annotations
 
+import struct
 from typing import Final
 
 import zstandard
@@ -14,6 +15,15 @@ from threefold.postgres.wal.layout import PAGE_BYTES
 
 _PGLZ: Final = 0x04
 _LZ4: Final = 0x08
+
+# storage/bufpage.h, storage/itemid.h, access/htup_details.h
+_LOWER_AT: Final = 12
+_ITEMS_AT: Final = 24
+_ITEM_IS_NORMAL: Final = 1
+_ROW_HEADER: Final = struct.Struct("<II12xHB")  # xmin, xmax, flags, the header's length
+_XMIN_FLAGS: Final = 0x0300
+_XMIN_ABORTED: Final = 0x0200
+_XMAX_LOCKS_OR_ABORTED: Final = 0x0880
 
 
 def decompress_image(compression: int, image: bytes) -> bytes:
@@ -30,6 +40,36 @@ def decompress_image(compression: int, image: bytes) -> bytes:
     if len(page) > PAGE_BYTES:
         raise _invalid()
     return page
+
+
+def whole_page(compression: int, image: bytes, hole_at: int) -> bytes:
+    """Return the page of an image, with its free space at ``hole_at``. Raises Damaged."""
+    page = decompress_image(compression, image)
+    return page if len(page) == PAGE_BYTES else page[:hole_at] + bytes(PAGE_BYTES - len(page)) + page[hole_at:]
+
+
+def row_of_page(page: bytes, offset: int, *, only_live: bool = False) -> tuple[int, bytes]:
+    """Return the transaction that wrote the row with the number ``offset``, and the row's data, which may be empty.
+
+    With ``only_live``, a row counts as absent if its flags or its xmax suggest that it is dead.
+    """
+    item = int.from_bytes(page[_ITEMS_AT + 4 * offset - 4 : _ITEMS_AT + 4 * offset], "little")
+    begin = item & 0x7FFF
+    if item >> 15 & 3 != _ITEM_IS_NORMAL or begin + _ROW_HEADER.size > len(page):
+        return 0, b""
+    xmin, xmax, flags, header = _ROW_HEADER.unpack_from(page, begin)
+    is_dead = flags & _XMIN_FLAGS == _XMIN_ABORTED or (xmax and not flags & _XMAX_LOCKS_OR_ABORTED)
+    return xmin, b"" if only_live and is_dead else page[begin + header : begin + (item >> 17)]
+
+
+def live_rows(pages: bytes) -> list[bytes]:
+    """Return the data of the rows in pages of a table. Without the transactions' outcomes, that is an estimate."""
+    rows = []
+    for start in range(0, len(pages), PAGE_BYTES):
+        page = pages[start : start + PAGE_BYTES]
+        items = (int.from_bytes(page[_LOWER_AT : _LOWER_AT + 2], "little") - _ITEMS_AT) // 4
+        rows += [row_of_page(page, offset + 1, only_live=True)[1] for offset in range(items)]
+    return [row for row in rows if row]
 
 
 def _invalid() -> Damaged:

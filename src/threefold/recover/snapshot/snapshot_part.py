@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import struct
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -89,7 +89,11 @@ class SnapshotCatalogs:
         count = min(int.from_bytes(data[4:8], "little"), len(data) // 8 - 1)
         return dict(struct.iter_unpack("<II", data[8 : 8 + 8 * count]))
 
-    async def read(self, folder: str, name: str | int) -> AsyncIterator[bytes]:
+    def size(self, folder: str, name: int) -> int:
+        """Return the size of a file of the snapshot, with all its segments."""
+        return sum(file.size for file in self._segments.get(f"{folder}/{name}", ()))
+
+    async def read(self, folder: str, name: str | int) -> AsyncGenerator[bytes]:
         """Yield the content of a file of the snapshot, with all its segments, as chunks of pages in any order.
 
         A page that a patch replaces appears in both versions. Nothing is yielded for an absent file.

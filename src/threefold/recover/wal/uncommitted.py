@@ -72,7 +72,7 @@ def statement(found: WholeRecord) -> str:
 
 def _drop_mark(found: WholeRecord) -> InvalidMark | None:
     """Return the mark by which DROP DATABASE makes a database invalid, or None for any other record."""
-    return invalid_mark(found) if found.type == UPDATE_IN_PLACE else None
+    return invalid_mark(found.raw, found.record.start) if found.type == UPDATE_IN_PLACE else None
 
 
 def earlier_end(replayed: Sequence[WholeRecord], after: Lsn) -> WholeRecord | None:

@@ -89,7 +89,7 @@ class WalScan:
     def _search(self, wal: bytes) -> Iterator[WholeRecord]:
         """Yield the records of the held bytes ``wal`` that a recovery has to know."""
         for found in find_records(wal, _TYPES, start=self._start, segment_size=self._size):
-            if found.type != UPDATE_IN_PLACE or invalid_mark(found):
+            if found.type != UPDATE_IN_PLACE or invalid_mark(found.raw, found.record.start):
                 yield found
 
     def _rewritten(self, wal: bytes, records: Sequence[WholeRecord]) -> memoryview:

@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from threefold.features.console.console_visit import SYSTEM, Visit, route
 from threefold.features.console.recovered_copies import copies_of
-from threefold.features.undo.alerts.beacon import read_state
+from threefold.features.undo.watcher_beacon import read_state
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.output.words import size
 from threefold.kernel.parsing.time_text import iso

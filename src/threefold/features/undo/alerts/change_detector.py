@@ -1,77 +1,22 @@
-"""Finds the mass changes in one part of the log, and continues as it grows.
-
-`AlertRules` decides whether a transaction is a mass change, and `describe_change` words its alert.
-"""
+"""Finds the mass changes in one part of the log, and continues as it grows."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
-from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from threefold.features.undo.log.file_names import describe_counts
+from threefold.features.undo.log.alert_rules import AlertRules
 from threefold.features.undo.log.scanner import LogScanner
 from threefold.features.undo.log.server_names import ServerNames, search_names
-from threefold.features.undo.records_results import ChangeSummary, TableCounts
+from threefold.features.undo.records_results import ChangeSummary
 from threefold.features.undo.undo_session import LiveDatabase
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal import readers as wal_readers
 from threefold.postgres.wal.heap_counts import ChangeCounter, CountedTransaction
 
-_MAX_TABLES_NAMED: Final = 3
-
 _MAX_NEW_NAMES: Final = 200_000  # all names are read again after so many: temporary tables add them without end
-
-
-@dataclass(frozen=True, slots=True)
-class AlertRules:
-    """The limits from which a transaction is a mass change: the settings of [alerts] with the same names."""
-
-    rows: int
-    table_rows: int
-    table_percent: float
-    ignore: tuple[str, ...]
-
-    @property
-    def min_rows(self) -> int:
-        """Return the fewest changed rows that can break a limit, below which a transaction needs no check."""
-        return min(self.rows, self.table_rows)
-
-    def broken_by(self, tables: Iterable[TableCounts], sizes: Mapping[str, int]) -> str:
-        """Return the name of the rule that a transaction with these counts breaks, or "" for an ordinary change.
-
-        The rules are ``replaced`` for a truncated or dropped table, ``rows`` and ``table_percent``. ``sizes`` has the
-        estimated rows of each table. Inserts do not count.
-        """
-        watched = [each for each in tables if not self._ignores(each.table)]
-        changed = {each.table: each.updated + each.deleted for each in watched}
-        if any(each.replaced for each in watched):
-            return "replaced"
-        if sum(changed.values()) >= self.rows:
-            return "rows"
-        for table, rows in changed.items():
-            if rows >= self.table_rows and 100 * rows >= self.table_percent * sizes.get(table, 0):
-                return "table_percent"
-        return ""
-
-    def _ignores(self, table: str) -> bool:
-        """Tell whether a pattern of ``ignore`` matches the table. A pattern without a dot applies in any schema."""
-        bare = table.partition(".")[2]
-        return any(fnmatchcase(table if "." in pattern else bare, pattern) for pattern in self.ignore)
-
-
-def describe_change(change: ChangeSummary) -> str:
-    """Summarise a transaction for an alert, as in "public.orders: 1,200 updated; public.items: 3 deleted".
-
-    Up to three tables are named, and those with only inserts come last.
-    """
-    tables = sorted(change.tables, key=lambda each: (not each.replaced, -each.updated - each.deleted))
-    parts = [f"{each.table}: {describe_counts(each)}" for each in tables[:_MAX_TABLES_NAMED]]
-    others = len(tables) - len(parts)
-    return "; ".join([*parts, f"and {others} more"] if others else parts)
 
 
 class DetectedChange(NamedTuple):

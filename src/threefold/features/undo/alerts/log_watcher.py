@@ -14,18 +14,14 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.features.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
-from threefold.features.undo.alerts.change_detector import (
-    AlertRules,
-    DetectedChange,
-    MassChangeDetector,
-    describe_change,
-)
+from threefold.features.undo.alerts.change_detector import DetectedChange, MassChangeDetector
 from threefold.features.undo.alerts.log_follower import LogFollower, PrimaryEnd
 from threefold.features.undo.audit_trail import audit_marks
+from threefold.features.undo.log.alert_rules import AlertRules, describe_tables
 from threefold.features.undo.log.scanner import LogScanner
 from threefold.features.undo.records_results import AuditEntry
 from threefold.features.undo.undo_session import LiveDatabase
+from threefold.features.undo.watcher_beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
@@ -283,7 +279,7 @@ class _Watcher:
             rows=change.rows,
             tables=[asdict(each) for each in change.tables[:_MAX_TABLES]],
             rule=found.rule,
-            summary=describe_change(change) + ("" if newest else " (in an earlier part of the log)"),
+            summary=describe_tables(change.tables) + ("" if newest else " (in an earlier part of the log)"),
             command=change.command + self._setup.command_options if newest else "",
             pending=self._setup.send is not None,
         )

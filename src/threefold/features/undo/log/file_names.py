@@ -68,7 +68,7 @@ class FileNames:
         for row in rows:
             rewrite = _REWRITE_TABLE.fullmatch(row.name)
             if not rewrite and row.oid not in self._in_catalog:
-                self._relations[row.oid] = row
+                self._relations[row.oid] = row._replace(root=row.root or self.root(row.oid))
             self._add_file(row, int(rewrite[1]) if rewrite else row.oid)
 
     def forget(self, number: int) -> None:
@@ -105,6 +105,19 @@ class FileNames:
         if oid < FIRST_USER_OID or (row is not None and not row.is_table):
             return ""
         return None if row is None else self._name(self._relations.get(row.root, row))
+
+    def root(self, oid: int) -> int:
+        """Return the OID of the table under which a relation counts: its own, unless it is a partition."""
+        return (self._relations[oid].root if oid in self._relations else 0) or oid
+
+    def table_oids(self) -> set[int]:
+        """Return the OIDs of the users' tables, without their partitions."""
+        return {self.root(oid) for oid in self._relations if self.table(oid)}
+
+    def label(self, oid: int) -> str:
+        """Return the table name to show for a relation: a placeholder if it is unknown, "" if it is no user's table."""
+        table = self.table(oid)
+        return f"(unknown relation {oid})" if table is None else table
 
     def tables(self) -> dict[str, str]:
         """Map the name of each known table and partition to the name of the table under which it counts."""
@@ -161,12 +174,12 @@ def name_counts(transaction: CountedTransaction, names: FileNames, added: Callab
     # that file's table before the user's.
     repeated = transient.intersection(steps.locked[:1] if steps.in_order else ())
     for file, counts in transaction.files.items():
-        if file.number not in repeated and (table := _label(names.owner(file.number), names)):
+        if file.number not in repeated and (table := names.label(names.owner(file.number))):
             files[table].append(counts)
-    estimates = {_label(oid, names): 0 for oid in replaced}
+    estimates = {names.label(oid): 0 for oid in replaced}
     for number in steps.dropped_files:
         if (oid := names.owner(number)) in replaced:
-            estimates[_label(oid, names)] += max(names.rows(number), added(number))
+            estimates[names.label(oid)] += max(names.rows(number), added(number))
     tables = [_sum(table, files[table], transient, table in estimates) for table in files.keys() | estimates.keys()]
     tables = [each for each in tables if each.replaced or changed_rows(each)]
     tables.sort(key=lambda each: (not each.replaced, -changed_rows(each), each.table))
@@ -185,12 +198,6 @@ def describe_counts(counts: TableCounts) -> str:
     numbers = {"updated": counts.updated, "deleted": counts.deleted, "inserted": counts.inserted}
     parts = [f"{number:,} {action}" for action, number in numbers.items() if number]
     return ", ".join(["truncated or dropped", *parts] if counts.replaced else parts)
-
-
-def _label(oid: int, names: FileNames) -> str:
-    """Return the table name to show for a relation: a placeholder if it is unknown, "" if it is no user's table."""
-    table = names.table(oid)
-    return f"(unknown relation {oid})" if table is None else table
 
 
 def _sum(table: str, files: list[FileCounts], transient: set[int], replaced: bool) -> TableCounts:
