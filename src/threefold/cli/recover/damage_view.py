@@ -40,7 +40,7 @@ def show_damage(damage: Damage, proposal: Proposal, output: Output) -> None:
         return
     lines: list[RenderableType] = ["", *map(escape, _findings(damage))]
     if minutes:
-        lines.append(_table(minutes))
+        lines.append(_table(minutes, has_log=damage.log is not None))
     if damage.sets or minutes:
         output.report({}, *lines)
 
@@ -102,7 +102,7 @@ def _names(files: Sequence[ChangedFile]) -> str:
     return names + (f" and {len(files) - _MAX_NAMED:,} more" if len(files) > _MAX_NAMED else "")
 
 
-def _table(minutes: Sequence[Period]) -> RenderableType:
+def _table(minutes: Sequence[Period], *, has_log: bool) -> RenderableType:
     table = terminal_format.table("minute (UTC)", "saves", "mass changes", "files rewritten", "store removals")
     for column in table.columns[1:]:
         column.justify = "right"
@@ -113,8 +113,13 @@ def _table(minutes: Sequence[Period]) -> RenderableType:
         if last != first:
             label += f" to {last:%H:%M}" if last.date() == first.date() else f" to {last:%m-%d %H:%M}"
         day = last.date()
-        table.add_row(label, *(f"{count:,}" if count else "-" for count in each[2:]))
+        of_log = (_count(each.saves), _count(each.mass_changes)) if has_log else ("unknown", "unknown")
+        table.add_row(label, *of_log, _count(each.files), _count(each.removals))
     return table
+
+
+def _count(events: int) -> str:
+    return f"{events:,}" if events else "-"
 
 
 def _words(candidate: Candidate) -> str:
@@ -144,7 +149,7 @@ def set_damage_lines(found: RecoveredSet) -> list[str]:
         return [f"  [yellow]{escape(each)}[/]" for each in lines]
     if good.newer.count:
         newer = plural(good.newer.count, "file")
-        lines.append(f"written after the attack had begun, perhaps by the attacker: {newer} ({good.newer.names()})")
+        lines.append(f"written after the first of them, and included: {newer} ({good.newer.names()})")
     if found.unclear_in:
         lines.append(f"the later versions of the unclear files are in {shown_path(str(found.unclear_in))}")
     at = iso_milliseconds(time_of(good.until_us + 1000))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -10,19 +11,21 @@ from datetime import datetime
 from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.recover import damage_view
 from threefold.cli.recover.options import RecoverOptions
+from threefold.features.undo.log.stored_evidence import last_mass_change, read_log_evidence
 from threefold.host.init.dialogue import Dialogue
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.progress import Progress
 from threefold.protect.components import Components
 from threefold.protect.files.late_restore.outline import outline_of_large_set
-from threefold.recover.attack.proposal import Candidate, Damage, Proposal, propose
+from threefold.recover.attack.log_evidence import Harm
+from threefold.recover.attack.proposal import LOOK_BACK, SHOWN_BEFORE, Candidate, Damage, Proposal, propose
 from threefold.recover.damage.file_damage import FileDamage
 from threefold.recover.damage.set_examination import SetExamination, examine_sets, has_open_notice
 from threefold.recover.plan.recovery_log import only_store
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.content import Outcome
-from threefold.storage.files.file_version import microseconds
+from threefold.storage.files.file_version import microseconds, time_of
 from threefold.storage.files.set_stores import SetStores, stored_sets
 
 
@@ -44,8 +47,23 @@ async def find_damage(
     What cannot be read is left to the recovery, which reports it, and examines the files again.
     """
     as_of = parts.settings.system.as_of
-    sets = await _damaged_sets(parts, given, progress)
-    return Damage(sets, None, as_of, removals) if sets or as_of else None
+    sets, mass_change = await asyncio.gather(
+        _damaged_sets(parts, given, progress), last_mass_change(parts, only=given.from_store)
+    )
+    signs = [each for each in (as_of, *(time_of(found.since_us) for found in sets)) if each]
+    if signs:
+        since = min(signs) - LOOK_BACK
+    elif mass_change:
+        since = mass_change - SHOWN_BEFORE
+    else:
+        return None
+    log = None
+    try:
+        log = await read_log_evidence(parts, since, progress, only=given.from_store)
+    except ThreefoldError as error:
+        progress.note(f"cannot search the log for damage to rows: {error.message}")
+    has_harm = log is not None and any(each.harm is not Harm.EDITED for each in log.changes)
+    return Damage(sets, log, as_of, removals) if signs or has_harm else None
 
 
 async def _damaged_sets(parts: Components, given: RecoverOptions, progress: Progress) -> list[FileDamage]:

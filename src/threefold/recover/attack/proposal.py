@@ -24,6 +24,7 @@ _SAME_ATTACK: Final = {Harm.RANDOM: LOOK_BACK, Harm.DESTROYED: timedelta(hours=1
 _MAX_OTHER_CHANGES: Final = 2
 _MINUTE: Final = timedelta(minutes=1)
 _MINUTES_AROUND: Final = 2
+SHOWN_BEFORE: Final = (_MINUTES_AROUND + 1) * _MINUTE  # the table begins less than this before an event
 _MICROSECOND: Final = timedelta(microseconds=1)
 
 
@@ -143,7 +144,8 @@ def periods(damage: Damage, proposal: Proposal) -> list[Period]:
     last = _minute(max([*anchors, *(time_of(each[-1]) for each in (files, removals, saves) if each)]))
     offsets = range(-_MINUTES_AROUND, _MINUTES_AROUND + 2)
     borders = {_minute(at) + offset * _MINUTE for at in anchors for offset in offsets}
-    borders = {each for each in borders if each <= last} | {last + _MINUTE}
+    first_read = _minute(min([*anchors, damage.log.since] if damage.log else anchors))
+    borders = {each for each in borders if first_read <= each <= last} | {last + _MINUTE}
 
     def count(times: Sequence[int], first: datetime, end: datetime) -> int:
         return bisect_right(times, microseconds(end) - 1) - bisect_left(times, microseconds(first))

@@ -12,7 +12,6 @@ from typing import Final
 
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.progress import Progress
-from threefold.protect.files.restoring.files_doubts import CHANGE_NOTICES
 from threefold.recover.damage.file_damage import ChangedFile, FileDamage, SetChanges, changed_files, file_damage
 from threefold.recover.damage.good_versions import GoodVersions, good_versions
 from threefold.storage.files.catalogue import Catalogue
@@ -21,8 +20,7 @@ from threefold.storage.files.content import Outcome
 from threefold.storage.files.content_reader import ContentReader
 from threefold.storage.files.file_version import KIND_AT, Kind, Version, decode, microseconds
 from threefold.storage.files.replacements import RUN_US, Replacement, identity_of, judged
-from threefold.storage.files.set_objects import JournalSummary
-from threefold.storage.quorum.log_parts import part_of
+from threefold.storage.files.set_objects import CHANGES_TO_ACCEPT, JournalSummary, NoticeKind
 
 _SAMPLED: Final = 12  # of the newest replacements, and as many of all others
 _MAX_STEPS: Final = 32  # in which one file was rewritten
@@ -144,21 +142,19 @@ async def examine_sets(sets: Sequence[SetExamination], attacked_us: int | None) 
 
 def has_open_notice(summary: JournalSummary) -> bool:
     """Decide whether the files agent has reported a change of many files that no person has accepted."""
-    return any(each.kind in CHANGE_NOTICES and not each.until_us for each in summary.notices.values())
+    return any(each.kind in CHANGES_TO_ACCEPT and not each.until_us for each in summary.notices.values())
 
 
 def _accepted_periods(summary: JournalSummary) -> list[tuple[int, int]]:
     """Return the periods of the reported changes that a person has accepted.
 
-    A notice also ends when a recovery leaves its history, and that accepts nothing.
+    An attack is a mass change too. Accepting only that covers nothing of the encryption that was reported with it.
     """
-    periods = []
-    for notice in summary.notices.values():
-        if notice.kind in CHANGE_NOTICES and notice.until_us:
-            later = (each for each in summary.branches.values() if part_of(each.line) > part_of(notice.line))
-            if all(each.began_us > notice.until_us for each in later):
-                periods.append((notice.since_us - SHORTLY_US, notice.until_us))
-    return periods
+    notices = [each for each in summary.notices.values() if each.kind in CHANGES_TO_ACCEPT]
+    doubted = [each for each in notices if each.kind == NoticeKind.ENCRYPTED and not each.until_us]
+    last_us = min((each.since_us - SHORTLY_US for each in doubted), default=NO_LIMIT)
+    accepted = [each for each in notices if each.until_us >= each.since_us]
+    return [(each.since_us - SHORTLY_US, min(each.until_us, last_us)) for each in accepted]
 
 
 def _sample(found: Sequence[Replacement]) -> list[Replacement]:

@@ -23,6 +23,7 @@ from threefold.postgres.wal.database_records import invalid_mark
 from threefold.postgres.wal.heap import to_microseconds
 from threefold.protect.components import Components
 from threefold.recover.attack.log_evidence import LogEvidence
+from threefold.recover.attack.proposal import LOOK_BACK
 from threefold.recover.plan.recovery_log import only_store, open_quorum_log
 from threefold.recover.plan.replay_plan import usable_snapshots
 from threefold.recover.snapshot.snapshot_part import SnapshotCatalogs
@@ -86,7 +87,10 @@ async def _take(reader: wal_readers.ValueReader, names: StoredNames, tally: Harm
 
 
 async def last_mass_change(parts: Components, *, only: str | None = None) -> datetime | None:
-    """Return the time of the watcher's newest alert, or None if none is known. The first two stores are enough."""
+    """Return when the mass changes of the watcher's last day began, or None if it knows of none.
+
+    People have worked on after an earlier one, so that is no reason to read the log. The first two stores are enough.
+    """
     stores = [{name: store} for name, store in parts.stores.items() if only in {None, name}]
     reads = [asyncio.create_task(read_state(each, parts.keyring)) for each in stores]
     states = []
@@ -98,4 +102,8 @@ async def last_mass_change(parts: Components, *, only: str | None = None) -> dat
                 break
     finally:
         await cancel_and_wait(*reads)
-    return max((datetime.fromisoformat(each.at) for state in states if state for each in state.alerts), default=None)
+    newest = max(filter(None, states), key=attrgetter("beat"), default=None)
+    if newest is None:
+        return None
+    times = [datetime.fromisoformat(each.at) for each in newest.alerts]
+    return min((each for each in times if each >= datetime.fromisoformat(newest.at) - LOOK_BACK), default=None)

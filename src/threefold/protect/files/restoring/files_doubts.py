@@ -16,10 +16,9 @@ from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chooser, Lineage, Moment
 from threefold.storage.files.file_version import Kind, Version, decode, microseconds, origin_of, shown, time_of
-from threefold.storage.files.set_objects import NoticeKind, SetNotice
+from threefold.storage.files.set_objects import CHANGES_TO_ACCEPT, NoticeKind, SetNotice
 from threefold.storage.quorum.log_parts import part_of
 
-CHANGE_NOTICES: Final = (NoticeKind.MASS_CHANGE, "encrypted")  # they report changes, and no gap in the protection
 _NOTICE_LAG_US: Final = 1_000_000  # a notice can begin a little after its cause
 _REVIEW_US: Final = 10_000_000  # the first scan of a run begins with the volumes
 _MOVE_US: Final = 3_600_000_000  # moving a folder to another disk can take this long
@@ -55,8 +54,8 @@ def doubts_of(
     ``is_judged`` says that the recovery has found damage, and reports the changes of many files itself. Blocks.
     """
     found = Doubts()
-    notices = [each for each in _notices_at(catalogue, moment) if not (is_judged and each.kind in CHANGE_NOTICES)]
-    found.gaps = [each.path for each in notices if each.kind not in CHANGE_NOTICES]
+    notices = [each for each in _notices_at(catalogue, moment) if not (is_judged and each.kind in CHANGES_TO_ACCEPT)]
+    found.gaps = [each.path for each in notices if each.kind not in CHANGES_TO_ACCEPT]
     if restored is not None and not is_judged and (fuller := _fuller_moment(catalogue, moment, restored)):
         files, found.fuller_at = fuller
         at = milliseconds(found.fuller_at)
@@ -99,7 +98,7 @@ def _sentence(notice: SetNotice) -> str:
 
     The numbers in the text of a mass change or of missing files are those of another time, and the sentence says so.
     """
-    if notice.kind in CHANGE_NOTICES:
+    if notice.kind in CHANGES_TO_ACCEPT:
         return f"this moment may have a part of a mass change, or all of it: {notice.text}"
     found = f", as found at {_second(notice.since_us)}" if notice.kind == NoticeKind.MISSING else ""
     return f"at this moment{found}: {notice.text}"
