@@ -1,0 +1,130 @@
+"""When a set is examined, and which versions it gets. tests/system/ransomware has the seeded attacks."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from random import Random
+
+import pytest
+
+from tests.support.storage.files import contents
+from tests.system.ransomware.office import Office
+from threefold.kernel.file_versions import FileVersions
+from threefold.kernel.output.progress import NoProgress
+from threefold.recover.damage import set_examination
+from threefold.recover.damage.good_versions import GoodVersions
+from threefold.recover.damage.set_examination import SetExamination, examine_sets
+from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.content_reader import ContentReader
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
+
+@pytest.fixture
+async def office(tmp_path, virtual_time) -> AsyncIterator[Office]:
+    made = Office(Random(1), tmp_path / "files")
+    await made.open(0)
+    yield made
+    await made.agent.stop()
+
+
+async def fill(office: Office, content=lambda number: b"letter %d " % number * 40, count=40) -> dict[str, bytes]:
+    for number in range(count):
+        office.write(f"old-{number}", content(number))
+    await office.wait(7200)
+    return dict(office.good)
+
+
+def encrypt(office: Office, names) -> None:
+    for name in names:
+        (office.root / name).write_bytes(os.urandom(len(office.good[name])))
+
+
+async def examined(office: Office, rule=None, *, is_attacked=False) -> tuple[GoodVersions | None, dict[str, bytes]]:
+    await office.wait(1)
+    async with open_catalogue(office.stores.another()) as catalogue:
+        moment = catalogue.moment_at(None)
+        examination = SetExamination(catalogue, moment, rule, NoProgress())
+        await examine_sets([examination], office.primary.now_us() if is_attacked else None)
+        if good := examination.good_versions():
+            catalogue.correct(moment, good.corrections)
+        return good, await contents(catalogue, moment)
+
+
+async def test_content_is_read_only_after_a_run_of_overwrites(office, monkeypatch) -> None:
+    read = set()
+
+    class Counting(ContentReader):
+        async def read(self, versions):
+            read.update(versions := list(versions))
+            return await super().read(versions)
+
+    monkeypatch.setattr(set_examination, "ContentReader", Counting)
+    names = list(await fill(office, count=400))
+    for name in names[:4]:
+        office.write(name, b"edited " + name.encode())
+    for name in names[4:10]:
+        office.delete(name)
+    for name in names[10:30]:
+        office.move(name, f"moved/{name}")
+    assert (await examined(office))[0] is None
+    assert not read
+
+    for name in names[30:90]:
+        office.write(name, b"edited " + name.encode())
+    assert (await examined(office))[0] is None
+    assert 0 < len(read) <= 48  # a sample
+
+
+async def test_a_few_encrypted_files_count_only_after_an_attack_on_the_stores(office) -> None:
+    before = await fill(office)
+    encrypt(office, ["old-1", "old-2"])
+    assert (await examined(office))[0] is None
+    assert (await examined(office, is_attacked=True))[1] == before
+
+
+async def test_files_that_were_random_before_get_the_earlier_version_unless_a_person_decides(office) -> None:
+    before = await fill(office, lambda _: os.urandom(3000))
+    encrypt(office, before)
+
+    good, files = await examined(office)
+    assert (good.damaged.count, good.unclear.count, len(good.unclear_versions), files) == (0, 40, 40, before)
+    _, files = await examined(office, FileVersions.UNCLEAR)
+    assert files == {name: (office.root / name).read_bytes() for name in before}
+
+
+async def test_damage_that_was_repaired_no_longer_counts(office) -> None:
+    before = await fill(office)
+    for name in before:
+        (office.root / f"{name}.locked").write_bytes(os.urandom(len(before[name])))
+        (office.root / name).unlink()
+    assert (await examined(office))[1] == before
+
+    await office.wait(3600)
+    for name, content in before.items():
+        office.write(name, content)
+    assert (await examined(office))[0] is None
+
+
+async def test_deleted_files_come_back_only_beside_another_sign(office) -> None:
+    before = await fill(office)
+    for name in list(before)[:30]:
+        office.delete(name)
+    assert (await examined(office))[1] == office.good
+    good, files = await examined(office, is_attacked=True)
+    assert (good.unclear.count, files) == (30, before)
+
+
+async def test_an_accepted_change_is_good_unless_the_attacker_can_have_accepted_it(office) -> None:
+    before = await fill(office)
+    encrypt(office, before)
+    await office.agent.until(lambda: "encrypted" in office.agent.problems, "the alert")
+    key = office.agent.key_of("encrypted")
+    await office.restart(accept=[office.agent.key_of("mass-change")])
+    assert (await examined(office))[1] == before
+    await office.restart(accept=[key])
+    assert (await examined(office))[0] is None
+    assert (await examined(office, is_attacked=True))[1] == before
+    await office.wait(3 * 86400)
+    assert (await examined(office, is_attacked=True))[0] is None
