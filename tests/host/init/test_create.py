@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import socket
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support.ports import free_port
-from threefold.host.init.create import create_home, free_ports, ports_with
+from threefold.host.init.create import building, create_home, free_ports, ports_with
 from threefold.kernel.errors import BadInput, Refused
 from threefold.settings.home import Home
 from threefold.settings.sections.sections import load
@@ -83,3 +85,17 @@ def test_an_existing_folder_is_refused(tmp_path: Path) -> None:
     with pytest.raises(Refused, match="is not empty") as error:
         create_home(tmp_path / "crm")
     assert f"threefold up {tmp_path / 'crm'}" in error.value.hint
+
+
+def test_the_keys_of_a_killed_command_are_removed_and_those_of_a_running_one_stay(tmp_path):
+    script = "import os, sys, pathlib; from threefold.host.init.create import building\n"
+    script += "with building(pathlib.Path(sys.argv[1]), None): os._exit(9)"
+    assert subprocess.run([sys.executable, "-c", script, tmp_path / "dr"], check=False).returncode == 9
+    (abandoned,) = tmp_path.iterdir()
+    (own := tmp_path / ".dr-20270101").mkdir()
+
+    with pytest.raises(BadInput, match="meanwhile"), building(tmp_path / "dr", None) as running:  # noqa: PT012
+        with building(tmp_path / "dr", None):
+            pass
+        assert (abandoned.exists(), running.exists()) == (False, True)
+    assert sorted(tmp_path.iterdir()) == [own, tmp_path / "dr"]

@@ -7,6 +7,7 @@ on this machine, and only their owner can read them.
 from __future__ import annotations
 
 import asyncio
+import glob
 import os
 import secrets
 import shlex
@@ -14,7 +15,7 @@ import shutil
 import socket
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -26,6 +27,7 @@ from threefold.kernel.crypto import keyfile, wrapped_keys
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
 from threefold.kernel.crypto.keys import Keyring, new_master
 from threefold.kernel.crypto.wrapped_keys import ALPHABET, GROUP_CHARACTERS, GROUPS, Passphrase
+from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.known_build import require_known_programs
@@ -150,7 +152,7 @@ def create_home(
 
 def refuse_unless_new(folder: Path) -> None:
     """Check that a new system can be created in ``folder``. Raises Refused if it exists and is not empty."""
-    if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
+    if folder.exists() and (not folder.is_dir() or set(folder.iterdir()) - _drafts(folder, folder)):
         made = (folder / local_files.SETTINGS).is_file()
         start = f"to start what it holds: threefold up {shlex.quote(str(folder))}; otherwise " if made else ""
         raise Refused(f"{folder} is not empty", hint=f"{start}name a new folder; nothing was changed")
@@ -173,13 +175,17 @@ def building(folder: Path, passphrase: str | None) -> Iterator[Path]:
     place = folder if stays else folder.parent
     try:
         place.mkdir(parents=True, exist_ok=True)
-        draft = Path(tempfile.mkdtemp(prefix=f".{folder.name}-", dir=place))
+        _remove_abandoned(_drafts(folder, place))
+        draft = Path(tempfile.mkdtemp(prefix=_draft_prefix(folder), dir=place))
+        lock = os.open(draft, os.O_RDONLY)
     except OSError as error:
         raise BadInput(
             f"cannot create a folder in {place}: {(error.strerror or 'unknown reason').lower()}",
             hint="choose a place where you may write: threefold init DIR",
         ) from None
     try:
+        with suppress(OSError):  # a file system without locks
+            try_lock(lock)
         for name, mode in _FOLDER_MODES.items():
             (draft / name).mkdir(mode=mode)
         if passphrase is not None:
@@ -200,6 +206,26 @@ def building(folder: Path, passphrase: str | None) -> Iterator[Path]:
     except BaseException:
         shutil.rmtree(draft, ignore_errors=True)
         raise
+    finally:
+        os.close(lock)
+
+
+def _draft_prefix(folder: Path) -> str:
+    return f".{folder.name}{local_files.DRAFT_SUFFIX}-"
+
+
+def _drafts(folder: Path, place: Path) -> set[Path]:
+    return set(place.glob(f"{glob.escape(_draft_prefix(folder.resolve()))}*"))
+
+
+def _remove_abandoned(drafts: set[Path]) -> None:
+    """Delete the drafts of killed commands, because they have keys. A running command has locked its own."""
+    for draft in drafts:
+        with suppress(OSError), ExitStack() as stack:
+            descriptor = os.open(draft, os.O_RDONLY)
+            stack.callback(os.close, descriptor)
+            if try_lock(descriptor):
+                shutil.rmtree(draft)
 
 
 def _write_keys(folder: Path, passphrase: str) -> None:
