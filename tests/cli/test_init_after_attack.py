@@ -107,11 +107,9 @@ def test_what_the_attacker_has_is_refused(run: Init, old: Path, server: SftpServ
     disguised.set_comment("new")
     with pytest.raises(Refused, match="the attacker may have it too"):
         run(disguised.export_private_key().decode())
+    login = f"host_key={server.host_key}&private_key={server.key_file}"
     with pytest.raises(Refused, match="S1 would share its objects with the old store S1"):
-        run(
-            store=[f"{server.url}/S1?name=S1&host_key={server.host_key}&private_key={server.key_file}"],
-            keys_are_new=True,
-        )
+        run(store=[f"{server.url}/{name}?{login}" for name in NAMES], keys_are_new=True)
     with pytest.raises(BadInput, match="--passphrase-file and --after-attack"):
         run(passphrase_file=Path("old"))
     write_hold(hold_file(old, "shop", "uploads"), RestoreHold("uploads", "/srv/uploads", 1, "/data"))
@@ -134,6 +132,13 @@ def test_keys_that_are_new_already_and_a_lost_store(run: Init, old: Path, server
     assert made["dsn"] == "host=new port=5433 user=own"
     assert [each.folder for each in load(Path(made["config"])).store] == [None, None, disk]
     assert "authenticating user" not in server.log
+
+
+def test_a_named_store_gets_a_new_folder_because_it_may_have_attacked_copies(
+    run: Init, old: Path, server: SftpServer
+) -> None:
+    run(keys_are_new=True, store=[f"{server.url}/S5?name=S2&host_key={server.host_key}&private_key={server.key_file}"])
+    assert load(old.with_name("dr2") / "threefold.toml").store[1].url.startswith(f"{server.url}/S5/after-")
 
 
 def test_a_terminal_asks_about_each_key(old: Path) -> None:

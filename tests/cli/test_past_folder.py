@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -13,7 +14,8 @@ from threefold.cli.shared.past_folder import _NEED_THE_PRESENT, needs_the_presen
 from threefold.host.recovering.files_step import FilesOutcome
 from threefold.settings.sections.sections import load
 
-SFTP = 'host_key = "SHA256:uNiVztksCsDhcc0u9e8Bu+QXVUpKZ/DTMczCvj3tD2s"\nprivate_key = "file:key"'
+HOST_KEY = "SHA256:uNiVztksCsDhcc0u9e8Bu+QXVUpKZ/DTMczCvj3tD2s"
+SFTP = f'host_key = "{HOST_KEY}"\nprivate_key = "file:key"'
 SETTINGS = f"""
 [system]
 name = "shop"
@@ -63,6 +65,22 @@ def test_another_file_is_refused_without_reading_all_of_it(tmp_path: Path, text:
     done = threefold("status", "--config", "crm.dump", "--json", cwd=tmp_path)
 
     assert reason in last_line(done)["error"]
+
+
+def test_a_folder_without_a_time_refuses_too_and_names_a_store_that_has_joined_later(tmp_path: Path) -> None:
+    (tmp_path / "dr").mkdir()
+    (tmp_path / "dr/threefold.toml").write_text(SETTINGS.replace("as_of", "# as_of"))
+    (tmp_path / "dr/.attacked").touch()
+    joined = {"name": "S4", "url": "sftp://other@three.example.com/crm", "host_key": HOST_KEY, "replaces": "S2"}
+    forged = joined | {"url": "sftp://dr@four.example.com/\x1b[2K", "replaces": "S1"}
+    (tmp_path / "dr/.later-stores.json").write_text(json.dumps([joined, forged]))
+
+    hint = last_line(threefold("up", "dr", "--json", cwd=tmp_path))["hint"]
+
+    assert "# replace the stolen key on 127.0.0.1:\n" in hint
+    assert "sudo threefold-sftp install other --key" in hint
+    assert "--store 'sftp://other@three.example.com/crm?name=S2&host_key=" in hint
+    assert "four" not in hint
 
 
 def test_the_refused_commands_exist_and_the_readers_stay() -> None:

@@ -49,10 +49,13 @@ SETTING_UP: Final = ".setting-up"  # `up` sets the system up; its time is that o
 FROM_STORES: Final = "from-stores"  # `init --from-stores` made the folder; the first `up` deletes the mark
 RECOVERED: Final = ".after-recovery"  # `recover` has started a successor; the next `up` deletes the mark
 WHOLE_RECOVERY: Final = ".whole-recovery.json"  # `recover FILE` made the folder; it has what a repeated run needs
+ATTACKED: Final = ".attacked"  # an attacker may have the folder's keys, so it protects nothing
+LATER_STORES: Final = ".later-stores.json"  # those that have joined after [system] as_of
 SILENT_STORES: Final = ".silent-stores.json"  # `recover FILE` has just found these stores silent
 HAD_SERVICES: Final = ".had-services"  # `down --release` removed services, so hints propose `up --service`
 
 RECOVERY_SHEET: Final = "recovery-sheet.html"  # the page to print, with which the system comes back on another machine
+NEW_PASSPHRASE: Final = "new-passphrase"  # noqa: S105 - after an attack, until the user has written it down
 RECOVERY_SUFFIX: Final = ".recovery"
 
 

@@ -7,7 +7,7 @@ import pty
 import re
 import subprocess
 import termios
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
 from tests.support.containers.podman import environment
@@ -21,9 +21,17 @@ _SKIPPED = dict.fromkeys(
 
 
 def type_command(
-    command: Sequence[str], answers: Mapping[str, str], folder: Path | None = None, **variables: str
+    command: Sequence[str],
+    answers: Mapping[str, str | Callable[[str], str]],
+    folder: Path | None = None,
+    *,
+    until: Callable[[str], object] | None = None,
+    **variables: str,
 ) -> tuple[int, str]:
-    """Return the exit code and the output. ``answers``: what is typed for a pattern that ends in the last line."""
+    """Return the exit code and the output. ``answers``: what is typed for a pattern that ends in the last line.
+
+    An answer can be a function of the output so far. Once ``until`` accepts that output, the command gets SIGTERM.
+    """
     answers = _SKIPPED | dict(answers)
     keyboard, terminal = pty.openpty()
     termios.tcsetwinsize(terminal, (50, 80))
@@ -41,11 +49,15 @@ def type_command(
             raw += _unread(keyboard)
             if code is not None:
                 break
+            if until and until(screen()):
+                process.terminate()
+                until = None
             line, last_lines = screen(answered).rpartition("\n")[2], screen()[-500:]
             matching = [answer for question, answer in answers.items() if re.search(rf"{question}.*\Z", last_lines)]
             assert matching or not line.endswith("]: "), f"unexpected question: {line}"
             if matching and re.search(r"[:?\]] $", line):
-                os.write(keyboard, f"{matching[0]}\n".encode())
+                answer = matching[0](screen()) if callable(matching[0]) else matching[0]
+                os.write(keyboard, f"{answer}\n".encode())
                 answered = len(raw)
     finally:
         process.kill()

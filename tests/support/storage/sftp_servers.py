@@ -169,6 +169,11 @@ class SftpServer:
 
     stop = kill
 
+    def allow_only(self, public_key: str) -> None:
+        """Replaces the key of a server that keeps, as `threefold-sftp install --key` does."""
+        authorized = self.home / "authorized_keys"
+        authorized.write_text(re.sub(r"ssh-ed25519 .*", public_key.strip(), authorized.read_text()))
+
     def change_host_key(self) -> None:
         self.kill()
         self.host_key = _write_key(self.home / "host")

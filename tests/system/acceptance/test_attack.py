@@ -3,110 +3,18 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import time
-from collections.abc import AsyncIterator
-from contextlib import ExitStack
-from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 
 from tests.support.command_line import place
-from tests.support.ports import free_port
-from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
-from tests.support.sites.lost_site import PASSPHRASE, Machine, machine
-from tests.support.storage.products import Missing
-from tests.support.storage.sftp_servers import SftpServer, openssh
-from tests.support.storage.store_servers import KeepingMinio, keeping_minio
-from tests.support.waiting import until
-from threefold.postgres.server.process import Server
-from threefold.settings.opened_stores import store_configs
+from tests.support.postgres.cluster import SUPERUSER
+from tests.support.ransomware.shop import Shop, shop
 from threefold.settings.sections.sections import load
-from threefold.storage.stores.open_store import open_store
-from threefold.storage.stores.store import CreateResult, list_keys
 
-__all__ = ["place"]  # a fixture
+__all__ = ["place", "shop"]  # fixtures
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
-
-
-@dataclass
-class Shop:
-    here: Machine
-    primary: Cluster
-    rented: list[SftpServer]
-    bucket: KeepingMinio
-
-    @property
-    def stores(self) -> list[str]:
-        urls = [f"{each.url}?host_key={each.host_key.split()[1]}&at_site=false" for each in self.rented]
-        urls.append(f"s3://crm-dr/threefold?endpoint={self.bucket.config.endpoint}&at_site=false&provider=aws")
-        return [word for url in urls for word in ("--store", url)]
-
-    @property
-    def secrets(self) -> dict[str, str]:
-        key = self.bucket.config
-        keys = {f"S{number}_KEY": str(each.key_file) for number, each in enumerate(self.rented, start=1)}
-        return keys | {
-            "S3_KEY": key.access_key_id,
-            "S3_SECRET": key.secret_access_key,
-            "THREEFOLD_PASSPHRASE": PASSPHRASE,
-        }
-
-    async def upload(self, name: str, size: int = 2000) -> None:
-        (self.here.place / "uploads" / name).write_bytes(os.urandom(size))
-        await self.primary.sql(f"INSERT INTO attachments VALUES ('{name}')")
-
-    def files(self) -> dict[str, bytes]:
-        return {each.name: each.read_bytes() for each in (self.here.place / "uploads").iterdir()}
-
-    async def delete_with_the_sites_keys(self, prefix: str) -> None:
-        for store in map(open_store, store_configs(load(self.here.place / "old/threefold.toml"))):
-            assert await store.delete(sorted(await list_keys(store, prefix))) is None
-            await store.close()
-
-    async def create(self, key: str) -> None:
-        for store in map(open_store, store_configs(load(self.here.place / "old/threefold.toml"))):
-            assert await store.create(key, b"sealed") is CreateResult.CREATED
-            await store.close()
-
-    async def recovered_rows(self, folder: str, *options: str) -> list[str]:
-        place = self.here.place
-        shutil.rmtree(place / "uploads")
-        copy = replace(self.primary, server=Server(self.primary.server.binaries, place / "data", free_port()))
-        target = ["--into", "data", "--start", "--port", str(copy.server.port), "--production", "--no-service"]
-        try:
-            done = await self.here.run("recover", "--config", f"{folder}/threefold.toml", *target, *options)
-            assert "traces" not in done["output"]
-            assert ("settings from after that time" in done["output"]) == ("--as-of" in options)
-            assert any("--after-attack" in each for each in done["next_steps"]), done
-            return sorted(name for (name,) in await copy.sql("TABLE attachments"))
-        finally:
-            copy.server.kill()
-
-
-@pytest.fixture
-async def shop(place: Path) -> AsyncIterator[Shop]:
-    with ExitStack() as servers:
-        try:
-            rented = [servers.enter_context(openssh(keeps=True)) for _ in range(2)]
-            bucket = servers.enter_context(keeping_minio())
-        except Missing as missing:
-            pytest.skip(str(missing))
-        async with (
-            cluster(18, settings={"fsync": "on"}, all_databases=True) as primary,
-            machine(place, stores=0) as here,
-        ):
-            made = Shop(here, primary, rented, bucket)
-            (place / "uploads").mkdir()
-            await primary.sql("CREATE TABLE attachments (name text)")
-            for number in range(4):
-                await made.upload(f"scan-{number}", 1 << 20)
-            dsn = f"host=127.0.0.1 port={primary.server.port} user={SUPERUSER} dbname=postgres"
-            options = ["--name", "crm", "--files", place / "uploads", "--database", dsn, *made.stores]
-            await here.run("init", "old", *options, PGPASSWORD=PASSWORD, **made.secrets)
-            yield made
 
 
 def traces_in(output: str) -> dict:
@@ -124,14 +32,9 @@ async def test_a_new_machine_gets_the_state_before_the_files_were_encrypted(shop
         for verb in ("snapshot", "prune"):
             await here.run(verb, *config)
         await shop.upload("last")
-        saved_at = time.monotonic()
         assert "traces" not in (await here.run("list", *config))["output"]
-        await until(lambda: time.monotonic() > saved_at + 10, "a time that the proposal can tell from the last save")
         before = shop.files()
-
-        for name in before:
-            (place / "uploads" / name).write_bytes(os.urandom(1 << 20))
-        await shop.primary.sql("DELETE FROM attachments")
+        await shop.encrypt()
         shop.primary.server.kill()
     await shop.create("documents/erasures/0123")
     await shop.delete_with_the_sites_keys("")

@@ -9,7 +9,6 @@ import hashlib
 import os
 import re
 import shlex
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 
@@ -24,14 +23,14 @@ from tests.support.containers.ledger import PASSWORD
 from tests.support.containers.machine import USER
 from tests.support.containers.network import network
 from tests.support.containers.podman import podman, require
-from tests.support.docs.company import PUBLIC_KEY, Company, Page
-from tests.support.docs.guide import with_words
+from tests.support.docs.company import Company, Page, fetched_file
+from tests.support.docs.guide import check_output, with_words
 from tests.support.docs.pages import commands
-from tests.support.waiting import until
+from tests.support.plain_output import unwrapped
 
 pytestmark = [pytest.mark.slow, pytest.mark.podman]
 _PAGE = "docs/howto/survive-an-attack.md"
-_TIME = "2027-01-04T02:10:07.412Z"  # the proposal on the page
+_TIME = "2027-01-04T02:10:18.518Z"  # the proposal on the page
 _INIT = """sudo threefold init dr --database postgresql://odoo@localhost/crm --files /etc/odoo/odoo.conf \\
     --store sftp://dr@one.example.com/home/dr/crm --store sftp://dr@two.example.com/home/dr/crm \\
     --store 's3://acme-dr/crm?region=eu-central-1'"""
@@ -42,7 +41,6 @@ FROM pg_tables WHERE schemaname = 'public'
 _ENCRYPT = f"find {FILESTORE} -type f -exec shred --iterations 1 --exact {{}} +"
 _SSH = "-i store-key -o BatchMode=yes -o StrictHostKeyChecking=accept-new"
 _PROTECTED = '"protection": "protected"'
-_QUIET_S = 12  # an upload shortly before the first encrypted file counts as a part of the attack
 _BY_FORCE = "x-minio-force-delete", "true"
 
 
@@ -72,7 +70,13 @@ def company() -> Iterator[OdooCompany]:
     require()
     with network() as net:
         made = OdooCompany(net)
-        made.answers |= {"Password of odoo": PASSWORD, "Path, or - for none": "", "and revoke the old one": "y"}
+        made.answers |= {
+            "Password of odoo": PASSWORD,
+            "Path, or - for none": "",
+            "as of that time": "",
+            "Which state": "",
+        }
+        made.answers |= {"Take the earlier versions": "", "Is the data good": "y"}
         yield made
 
 
@@ -82,17 +86,27 @@ async def test_odoo_comes_back_as_it_was_before_the_attack_and_is_protected_with
     podman("kill", company.server.name)
 
     new = company.machine("new")
-    _lock_out(company, new)
-    odoo = _recover(company, new, saved)
-    assert await odoo.leads() == saved.leads
+    _lock_out_when_asked(company)
+    odoo = _prepare(new)
+    new.user(f"echo {shlex.quote(company.file)} > crm.recovery")
+    command = commands(f"{_PAGE}#the-day-after")[0]
+    first = new.enter(command.text, fails=True)
+    assert "If the attacker has filled it" in unwrapped(first)
+    company.words[_TIME] = re.findall(r"as they were at\s+(\d\S+Z)", first)[-1]
+    _check_recovered(new, saved)
 
     spare = company.machine("spare")
-    spare.user(f"echo {shlex.quote(new.user('cat new-store-key'))} > new-store-key")
+    spare.user(f"echo {shlex.quote(new.user('sudo cat dr-new-keys/new-store-key'))} > new-store-key")
     with company.switched_off(company.rented["two"]):
-        assert await _recover(company, spare, saved, lost="two").leads() == saved.leads
+        assert await _recover_by_steps(company, spare, saved, lost="two").leads() == saved.leads
     podman("kill", spare.name)
 
-    await _protect_again(company, new, odoo, saved)
+    company.answers["Delete them permanently"] = "y"
+    Page(f"{_PAGE}#if-the-attacker-has-filled-a-disk", company.words).type_rest(company.rented["one"])
+    check_output(command, first + new.enter(command.text))
+    odoo.start()
+    assert await odoo.leads() == saved.leads
+    await _check_protection(company, new, odoo, saved)
 
 
 async def _protect_and_work(company: OdooCompany) -> Saved:
@@ -106,13 +120,12 @@ async def _protect_and_work(company: OdooCompany) -> Saved:
 
     report = site.enter(with_words(_INIT, company.words))
     (company.answers["[Pp]assphrase"],) = re.findall(r"Recovery passphrase: +(\S+)", report)
+    company.file = fetched_file(site, report)
     site.enter("sudo threefold up dr --admin postgres --service")
     site.wait_until_protected()
     later = {f"After the snapshot {number}": os.urandom(5000) for number in range(3)}
     await _add(odoo, later)
-    saved_at = time.monotonic()
     assert "traces" not in site.enter("sudo threefold list")
-    await until(lambda: time.monotonic() > saved_at + _QUIET_S, "a time that the proposal can tell from the last save")
     return Saved(leads | later, _tables(site), site.user("sudo cat dr/keys/master.key"))
 
 
@@ -184,52 +197,51 @@ def _try_to_delete_versions(company: OdooCompany) -> None:
     assert versions() == before
 
 
-def _lock_out(company: OdooCompany, new: BareMachine) -> None:
-    section = f"{_PAGE}#1-lock-the-attacker-out-and-stop-the-expiry"
-    page = Page(section, company.words)
-    page.type(new)
-    company.words[PUBLIC_KEY] = page.type(new).strip()
-    for rented in company.rented.values():
-        page = Page(section, company.words)
-        page.skip_until("sudo threefold-sftp")
-        page.type_rest(rented)
-
-    company.bucket.revoke_key(company.bucket.config)
+def _lock_out_when_asked(company: OdooCompany) -> None:
+    """Let the question for the bucket's new key be the moment at which the administrator replaces all keys."""
     key = company.bucket.add_key("successor")
+
+    def lock_out(screen: str) -> str:
+        for rented in company.rented.values():
+            rented.enter(re.findall(r"sudo threefold-sftp install .*", screen)[-1])
+        company.bucket.revoke_key(company.bucket.config)
+        return key.access_key_id
+
     company.answers |= {"access key id": key.access_key_id, "secret access key": key.secret_access_key}
     company.answers["file with the private key"] = "new-store-key"
+    others = dict(company.answers)
+    company.answers.clear()  # the first pattern that matches counts
+    company.answers |= {"new access key id": lock_out} | others
 
 
-def _recover(company: OdooCompany, machine: BareMachine, saved: Saved, lost: str = "") -> OdooService:
-    """Follow the steps 2 and 3, without the store on the server ``lost``."""
+def _prepare(machine: BareMachine) -> OdooService:
     machine.enter("sudo apt install ./threefold_*.deb")
     odoo = OdooService(machine)
     (move_settings,) = commands("docs/howto/odoo.md#recover-after-a-disaster")
     machine.root(move_settings.text)
+    return odoo
 
-    words = dict(company.words)
-    (init,) = commands(f"{_PAGE}#2-choose-the-time")
-    if lost:
-        words[re.findall(rf"--store \S+{lost}\.example\.com\S+", init.text)[0]] = ""
-    traces = Page(f"{_PAGE}#2-choose-the-time", words).type(machine, fails=True)
-    (words[_TIME],) = re.findall(r"add: +--as-of (\S+)", traces)
-    company.words.setdefault(_TIME, words[_TIME])
-    Page(f"{_PAGE}#3-recover", words).type_rest(machine)
 
+def _check_recovered(machine: BareMachine, saved: Saved) -> None:
     assert _tables(machine) == saved.tables
     assert machine.user("sudo cat dr/keys/master.key") == saved.key_file
     assert "intruder" not in machine.user("sudo cat dr/threefold.toml")
     assert "successions 0 " in machine.root("cat /var/lib/postgresql/crm/pg_wal/*.history")
+
+
+def _recover_by_steps(company: OdooCompany, machine: BareMachine, saved: Saved, lost: str) -> OdooService:
+    """Recover without the recovery file, and without the store on the server ``lost``."""
+    odoo = _prepare(machine)
+    _, init, recover, *_ = commands(f"{_PAGE}#the-single-steps")
+    words = company.words | {re.findall(rf"--store \S+{lost}\.example\.com\S+", init.text)[0]: ""}
+    for command in (init, recover):
+        machine.enter(with_words(command.text, words))
+    _check_recovered(machine, saved)
     odoo.start()
     return odoo
 
 
-async def _protect_again(company: OdooCompany, new: BareMachine, odoo: OdooService, saved: Saved) -> None:
-    section = f"{_PAGE}#4-protect-it-again-with-new-keys"
-    assert "If the attacker has filled it" in new.enter(commands(section)[0].text, fails=True)
-    company.answers["Delete them permanently"] = "y"
-    Page(f"{_PAGE}#if-the-attacker-has-filled-a-disk", company.words).type_rest(company.rented["one"])
-    assert "sheet is outdated" not in Page(section, company.words).type_rest(new)
+async def _check_protection(company: OdooCompany, new: BareMachine, odoo: OdooService, saved: Saved) -> None:
     status = f"threefold status --config /home/{USER}/dr2/threefold.toml --json"
     new.wait_for(f"{status} | grep {shlex.quote(_PROTECTED)}")
     assert new.user("sudo cat dr2/keys/master.key") != saved.key_file
@@ -242,4 +254,4 @@ async def _protect_again(company: OdooCompany, new: BareMachine, odoo: OdooServi
     folder = f"filestore/{DATABASE}/{checksum[:2]}"
     assert checksum in new.user(f"sudo threefold files list {folder} --config dr2/threefold.toml --json")
     for rented in company.rented.values():
-        Page(f"{_PAGE}#5-clean-up", company.words).type_rest(rented)
+        Page(f"{_PAGE}#clean-up", company.words).type_rest(rented)

@@ -2,28 +2,40 @@
 
 from __future__ import annotations
 
+import shutil
 import time
+import tomllib
 from datetime import UTC, datetime
 from typing import Any
 
 from tests.support.postgres.cluster import SUPERUSER
 from tests.support.waiting import Failed
 from tests.system.life import checks, load, recovery, settings
-from tests.system.life.machine import DISK, RESULT
+from tests.system.life.machine import DISK, RESULT, Command
 from tests.system.life.situation import FIRST_STORES, Situation
 from tests.system.life.steps import Step
-from tests.system.life.stores import Store
-from tests.system.life.world import SPARE, UP, Site, World
+from tests.system.life.stores import SshServer, Store
+from tests.system.life.world import UP, Site, World
 
 # The folder that reads the old stores. Its successor has the name of all lives, and commands find only that one.
 _PAST = f"{DISK}/attacked/dr"
+_FILE = "attacked/shop.recovery"
 _REFUSED = 3
 
 
 def survive(world: World, before: Situation, site: Site, step: Step) -> None:
-    """``before`` has production and the stores as the attacker finds them."""
+    """``before`` has production and the stores as the attacker finds them.
+
+    The person takes the one command. After a replacement of a store, or an earlier release, it is the single steps.
+    """
     former = world.sites[before.production]
     stores = [world.stores[name] for name in before.stores]
+    lost = step.values("lose")
+    has_file = tuple(before.stores) == FIRST_STORES and not before.released
+    (site.machine.disk / "attacked").mkdir()
+    if has_file:
+        former.threefold("keys sheet").result()
+        shutil.copy(former.machine.disk / "dr/shop.recovery", site.machine.disk / _FILE)
     with load.clients(world, former, step) as uploads:
         began, began_s = datetime.now(UTC), time.monotonic()
         _attack(world, former)
@@ -31,26 +43,37 @@ def survive(world: World, before: Situation, site: Site, step: Step) -> None:
         each.power_off()
     for store in stores:
         store.stop()
-        store.valid_keys = [f"{store.valid_keys[-1]}-safe"]
-        if store.name not in step.values("lose"):
+        if not has_file:
+            store.valid_keys = [f"{store.valid_keys[-1]}-safe"]
+        if store.name not in lost:
             store.start()
 
+    site.machine.power_on()
+    words = f"recover {DISK}/{_FILE} --folder {_PAST} --into {DISK}/data --port 5432 --set listen_addresses=* --yes"
     try:
-        proposed, chosen = _read_traces(world, site, stores, began)
-        if proposed != chosen:
-            world.unjudged.update(each.number for each in uploads)
-            _inspect_proposal(world, former, stores, proposed)
+        if has_file:
+            chosen = _time_of(site.threefold(f"{words} --dry-run", THREEFOLD_PASSPHRASE=world.passphrase), began)
+            words += f" --as-of {chosen}"
+            command = site.threefold(words, THREEFOLD_PASSPHRASE=world.passphrase)
+            command.code()
+        else:
+            chosen = _time_of(world.start_init(site, _PAST, "--from-stores", stores), began)
+            world.start_init(site, _PAST, f"--from-stores --as-of {chosen}", stores).result()
+            command = recovery.attempt(
+                world, site, f"{recovery.BY_THE_SHEET} --config {_PAST}/threefold.toml", former.latest
+            )
         load.note(world, former, uploads, before_s=began_s)
-        world.start_init(site, _PAST, f"--from-stores --as-of {chosen}", stores).result()
-        words = f"{recovery.BY_THE_SHEET} --config {_PAST}/threefold.toml"
-        recovery.judge(world, site, recovery.attempt(world, site, words, former.latest), former.latest, "attack")
+        recovery.judge(world, site, command, former.latest, "attack")
+
+        stolen = site.threefold(f"up {_PAST} --admin {SUPERUSER}")
+        if stolen.prints(RESULT) or stolen.code() != _REFUSED:
+            world.fault("attack", f"{stolen.log.name} does not refuse the stolen keys")
+        if has_file:
+            _continue_command(world, site, stores, lost, words)
+        else:
+            _begin_successor(world, site, stores, lost)
     finally:
         world.read_logs.update(world.home.glob("logs/*.log"))  # these alarms are true
-
-    stolen = site.threefold(f"up {_PAST} --admin {SUPERUSER}")
-    if stolen.prints(RESULT) or stolen.code() != _REFUSED:
-        world.fault("attack", f"{stolen.log.name} does not refuse the stolen keys")
-    _begin_successor(world, site, stores, step.values("lose"))
     up = site.threefold(f"{UP} --admin {SUPERUSER}")
     if not up.prints(RESULT):
         raise up.failure()
@@ -73,35 +96,48 @@ def _attack(world: World, site: Site) -> None:
     site.threefold(f"intrude {DISK}/dr/threefold.toml", "tests.system.life.intruder").result()
 
 
-def _read_traces(world: World, site: Site, stores: list[Store], began: datetime) -> tuple[str, str]:
-    """Returns the proposed time and the chosen one, which is that of the first trace that was not the person's work.
-
-    A life is shorter than an hour, so the proposal also precedes its own new keys and its clients' many uploads.
-    """
-    site.machine.power_on()
-    (site.machine.disk / "attacked").mkdir()
-    command = world.start_init(site, _PAST, "--from-stores", stores)
-    code = command.code()
-    traces: list[dict[str, Any]] = command.last("traces").get("traces", [])
+def _time_of(command: Command, began: datetime) -> str:
+    """Returns the time that the person chooses: that of the first trace that was not their own work."""
+    command.code()
+    shown = command.last("traces")
+    traces: list[dict[str, Any]] = shown.get("traces", [])
     own_work = [each for each in traces if datetime.fromisoformat(each["at"]) < began]
     of_attack = traces[len(own_work) :]
     if hostile := [each for each in own_work if each["kind"] in checks.HOSTILE]:
         raise Failed(f"{command.log.name} shows {hostile} before the attack")
-    if code != _REFUSED or not {each["kind"] for each in of_attack} >= {"key_added", "settings_changed", "removed"}:
-        raise Failed(f"{command.log.name} ends with {code}, and shows only {of_attack}")
-    proposed = command.last("traces")["proposed"]
-    return proposed, of_attack[0]["at"] if own_work else proposed
+    if not {each["kind"] for each in of_attack} >= {"key_added", "settings_changed", "removed"}:
+        raise Failed(f"{command.log.name} shows only {of_attack}")
+    if datetime.fromisoformat(shown["proposed"]) <= datetime.fromisoformat(of_attack[0]["at"]):
+        raise Failed(f"{command.log.name} proposes {shown['proposed']}, before the first removal")
+    return of_attack[0]["at"]
 
 
-def _inspect_proposal(world: World, former: Site, stores: list[Store], proposed: str) -> None:
-    """Recovers as of an early proposal on the spare machine, if only the clients under load have written since."""
-    last = world.moments[-1] if world.moments else None
-    if last and last.points == former.history.points and last.time < datetime.fromisoformat(proposed):
-        spare = world.site(SPARE)
-        settings.forget_spare(world)
-        spare.machine.power_on()
-        world.start_init(spare, f"{DISK}/dr", f"--from-stores --as-of {proposed}", stores).result()
-        recovery.inspect(world, former.latest, "attack")
+def _continue_command(world: World, site: Site, stores: list[Store], lost: list[str], words: str) -> None:
+    """Replaces the stores' keys, and repeats the command until it protects. A lost store gets a new disk."""
+    variables = {"THREEFOLD_PASSPHRASE": world.passphrase}
+    for store in stores:
+        store.stop()
+        store.valid_keys = [f"{store.valid_keys[-1]}-safe"]
+        if isinstance(store, SshServer):
+            store.use_key((site.machine.disk / "attacked/dr-new-keys/new-store-key").read_text())
+        else:
+            variables |= dict(zip((f"{store.name}_KEY", f"{store.name}_SECRET"), store.credentials, strict=True))
+        store.erase() if store.name in lost else store.start()
+    command = site.threefold(words, **variables)
+    if not command.prints('"passphrase"'):
+        raise command.failure()
+    passphrase = command.last("result")["passphrase"]
+    if not command.prints('"protected": true'):
+        raise command.failure()
+
+    site.threefold(f"down {_PAST}2").result()
+    command.code()
+    (site.machine.disk / "attacked/dr2").rename(site.machine.disk / "dr")
+    (site.machine.disk / "dr/.whole-recovery.json").unlink()  # it belongs to the other place
+    for new, store in zip(tomllib.loads(site.settings.read_text())["store"], stores, strict=True):
+        store.folder += new["url"].removeprefix(str(store.settings["url"]))
+    world.begin_again(stores, passphrase)
+    settings.forget_spare(world)
 
 
 def _begin_successor(world: World, site: Site, stores: list[Store], lost: list[str]) -> None:

@@ -81,8 +81,13 @@ def _chosen(histories: list[dict[str, Any]], moment: Moment) -> int:
     return own[-1]["number"]
 
 
+def _has_ended(command: Command) -> bool:
+    """After an attack, the recovery's result is followed by further steps."""
+    return bool(command.last("result") or command.last("recovered"))
+
+
 def has_recovered(command: Command) -> bool:
-    return bool(command.last("result")) or _CAN_START in command.output
+    return _has_ended(command) or _CAN_START in command.output
 
 
 def judge(world: World, site: Site, command: Command, moment: Moment, check: str = "recovery") -> None:
@@ -91,7 +96,7 @@ def judge(world: World, site: Site, command: Command, moment: Moment, check: str
         raise command.failure()
     world.recoveries += 1
     found = site.application.read()
-    unfinished = not command.last("result")
+    unfinished = not _has_ended(command)
     named = named_files(command)
     recovered = Recovered(found, bool(_WARNING.search(command.output)), named, unfinished)
     for text in faults_of(moment, recovered):

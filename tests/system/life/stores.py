@@ -206,6 +206,10 @@ class SshServer(Store):
         self._closing.close()
         super().close(keep_data=keep_data)
 
+    def use_key(self, private_key: str) -> None:
+        """Makes this the newest key, from the next start on."""
+        self._private_keys[self.valid_keys[-1]] = asyncssh.import_private_key(private_key)
+
     def _private_key(self, name: str) -> asyncssh.SSHKey:
         if name not in self._private_keys:
             self._private_keys[name] = asyncssh.generate_private_key("ssh-ed25519")

@@ -13,6 +13,7 @@ from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.init.store_report import attack_warnings, require_passed, verdict
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.invocation import use_settings
+from threefold.cli.shared.output import Output
 from threefold.host.init.after_attack_steps import up_command
 from threefold.host.init.create import new_passphrase, refuse_unless_new, store_ports
 from threefold.host.init.dialogue import Dialogue
@@ -34,7 +35,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import together
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.protect.reports.store_memory import remember, survival_of
-from threefold.protect.reports.survival import with_answers
+from threefold.protect.reports.survival import Survival, with_answers
 from threefold.recover.sheet.recovery_sheet import SHEET, write_page
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.home import superuser_of
@@ -44,7 +45,7 @@ from threefold.settings.sections.toml_tables import OFF, dotted, off_paths
 from threefold.storage.stores.keeping import ATTACK_PAGE
 
 _OPTIONS: Final = {"folder", "after_attack", "keys_are_new", "store", "database", "port", "as_json", "quiet", "output"}
-_STILL_KNOWN: Final = (
+STILL_KNOWN: Final = (
     "The attacker may know all data up to the attack, the passwords of the database's other roles, and the "
     f"application's secrets. Change those passwords and secrets: {ATTACK_PAGE}"
 )
@@ -66,9 +67,7 @@ def init_after_attack(given: InitOptions, old: Settings) -> None:
         refuse_reuse(old, draft, renewed)
         warnings = execute(require_revoked(old, draft, renewed), given.output)
         dialogue.say("Testing the stores ...")
-        trial = execute(run_trial(draft, None, clock), given.output)
-        pairs = zip(draft.store, members_of(old), strict=True)
-        require_passed(trial, {new.name: _remedies(each) for new, each in pairs})
+        trial = require_working(draft, [each.name for each in members_of(old)], given.output)
 
     config = folder / local_files.SETTINGS
     use_settings(config)
@@ -78,16 +77,14 @@ def init_after_attack(given: InitOptions, old: Settings) -> None:
         readable = hand_keys_back(old, settings)
     except BadInput as error:  # the passphrase must still be shown
         warnings.append(f"{old.folder} has not got the new access keys: {error.message}.")
-    kept = with_answers((), trial.keeping)
-    remember(settings, keeping=kept, download_rate=trial.download_rate)
-    survival = survival_of(settings, kept)
+    survival = remember_trial(settings, trial)
     warnings += attack_warnings(settings, survival, trial)
     superuser = superuser_of(folder)
     # It lacks the server's facts until `up` writes it again, so it does not count as printed.
     sheet = write_page(settings, ServerFacts(superuser=superuser), clock.now(), settings.path(SHEET))
     off = sorted(map(dotted, off_paths(config.read_text(encoding="utf-8"))))
     up = up_command(given.folder, superuser)
-    warnings.append(_STILL_KNOWN)
+    warnings.append(STILL_KNOWN)
 
     facts = {
         "folder": folder,
@@ -119,11 +116,26 @@ def init_after_attack(given: InitOptions, old: Settings) -> None:
     given.output.report(facts, *lines)
 
 
-def _remedies(old: Store) -> str:
-    """Say how to go on if the successor of this store fails its test."""
-    if_lost = f"If it is lost, add --store 'URL?name={old.name}'"
+def require_working(new: Settings, old_names: Sequence[str], output: Output) -> Trial:
+    """Test the new stores, which follow those with the ``old_names``. Raises BadInput."""
+    trial = execute(run_trial(new, None, SystemClock()), output)
+    pairs = zip(new.store, old_names, strict=True)
+    require_passed(trial, {store.name: _remedies(store, name) for store, name in pairs})
+    return trial
+
+
+def remember_trial(settings: Settings, trial: Trial) -> Survival | None:
+    """Record what the new stores keep, and return whether they survive the next attack."""
+    kept = with_answers((), trial.keeping)
+    remember(settings, keeping=kept, download_rate=trial.download_rate)
+    return survival_of(settings, kept)
+
+
+def _remedies(store: Store, old_name: str) -> str:
+    """Say how to go on if a new store fails its test."""
+    if_lost = f"If it is lost, add --store 'URL?name={old_name}'"
     if_filled = f"If the attacker has filled it, prune cannot help: see {ATTACK_PAGE}"
-    return f"{if_filled}\n{if_lost}" if old.kind.has_keeper else if_lost
+    return f"{if_filled}\n{if_lost}" if store.kind.has_keeper else if_lost
 
 
 def _check_options(given: InitOptions) -> None:

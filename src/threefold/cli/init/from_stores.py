@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import tempfile
@@ -27,11 +28,12 @@ from threefold.cli.shared.keep_safe import recovery_file_for
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.terminal_format import moment
 from threefold.health.alerts.channel_kinds import CHANNEL_KEYS
-from threefold.host.init.after_attack_steps import steps_after_attack
+from threefold.host.init.after_attack_steps import is_attacked, steps_after_attack
 from threefold.host.init.create import refuse_unless_new
 from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.from_file import UnlockedFile, give_secrets, stores_of_file, vouches_for
 from threefold.host.init.from_stores.given import GivenStore, given_stores, located, serving_disks
+from threefold.host.init.from_stores.later_stores import find_later_stores
 from threefold.host.init.from_stores.members import Member, members_of, voters_among
 from threefold.host.init.from_stores.newer_stores import NewerStore, newer_stores, with_asked_key, with_known_key
 from threefold.host.init.from_stores.rebuilt_folder import draft_of, write_folder
@@ -51,6 +53,8 @@ from threefold.kernel.output.words import together
 from threefold.kernel.parsing import text_file
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.kernel.postgres_versions import require_known
+from threefold.recover.attack.attack_evidence import TraceSearch
+from threefold.recover.attack.attack_traces import Traces
 from threefold.recover.attack.unhide.signs import naming_hidden_system, of_system
 from threefold.recover.before.find_systems import NAME, systems_below
 from threefold.recover.before.lone_store import lone_store_refusal
@@ -89,6 +93,15 @@ class FromStoresChoices:
     file: UnlockedFile | None = None
     only: str | None = None  # with a file: the user accepts that only this store is read
     more_files: Mapping[str, str] = field(default_factory=dict)  # for the new folder, by their names
+    stops_at_traces: bool = False  # raise `TracesFound` unless there is a time
+    attacked_stores: Sequence[GivenStore] | None = None  # after an attack: the stores, each with a key that works
+
+
+class TracesFound(Exception):
+    """The stores have traces of an attack, which have been shown. The caller chooses a time."""
+
+    def __init__(self, traces: Traces) -> None:
+        self.traces = traces
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,6 +115,7 @@ class Made:
     accepted: Sequence[HeldSettings]
     owns_primary: bool
     newer: Sequence[NewerStore] = ()  # those that were not read
+    search: TraceSearch | None = None
 
 
 def init_from_stores(given: InitOptions) -> None:
@@ -169,7 +183,9 @@ async def reaching_stores(
     """Yield the stores of ``--store`` and of the request's file, and serve those that are disks. Raises BadInput."""
     as_of = as_of_time(request.as_of) if request.as_of else None
     with tempfile.TemporaryDirectory(prefix="threefold-") as scratch:
-        if request.file:
+        if request.attacked_stores is not None:
+            stores = list(request.attacked_stores)
+        elif request.file:
             stores = stores_of_file(request.file.content, texts, Path(scratch), dialogue)
         else:
             stores = given_stores(texts, dialogue)
@@ -190,7 +206,7 @@ def rebuild(folder: Path, texts: Sequence[str], request: FromStoresChoices, dial
 
     made = execute(work(), output)
     config, reading = folder / local_files.SETTINGS, made.reading
-    if request.file and not made.settings.system.as_of:
+    if request.file and not is_attacked(made.settings):
         give_secrets(request.file.content, config, reading.settings.tables)
         made = replace(made, settings=load(config))
     write_sheet(made.settings, reading.facts, SystemClock().now())
@@ -228,7 +244,7 @@ async def make_folder(
 ) -> Made:
     """Find the system, read it, and write its folder. Raises ThreefoldError."""
     with tempfile.TemporaryDirectory(prefix="threefold-") as scratch:
-        stores, reading = await _find(stores, request, dialogue, output)
+        stores, reading, search = await _find(stores, request, dialogue, output)
         if reading.facts.major:
             require_known(reading.facts.major, "the newest snapshot")
         stores, reading, newer = await _with_newer(stores, reading, request, Path(scratch), dialogue, output)
@@ -239,7 +255,16 @@ async def make_folder(
             output.warn(escape(warning))
         if not request.for_drill:  # a drill needs two stores in any case, and says so itself
             _refuse_unread(stores, members, reading, newer, request)
-        draft = draft_of(folder, reading, members, port=request.port, served=request.for_drill)
+        draft = draft_of(
+            folder,
+            reading,
+            members,
+            port=request.port,
+            served=request.for_drill,
+            is_attacked=request.attacked_stores is not None,
+        )
+        if search and (later := await find_later_stores(members, reading, search.additions)):
+            draft.files[local_files.LATER_STORES] = json.dumps(later)
     draft.files.update(request.more_files)
     offered = [each for each in draft.held if each.may_use and (each.concerns_drill or not request.for_drill)]
     accepted = _of_desk(offered, draft.tables, request.desk, output)
@@ -248,12 +273,12 @@ async def make_folder(
         accepted += [each for each in unchanged if each not in accepted]
     accepted += _accepted([each for each in offered if each not in accepted], request, dialogue, output)
     held = [each for each in draft.held if each not in accepted]
-    return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary, newer)
+    return Made(write_folder(folder, draft, held), reading, members, held, accepted, draft.owns_primary, newer, search)
 
 
 async def _find(
     stores: Sequence[GivenStore], request: FromStoresChoices, dialogue: Dialogue, output: Output
-) -> tuple[list[GivenStore], StoredSystem]:
+) -> tuple[list[GivenStore], StoredSystem, TraceSearch | None]:
     """Choose the system, look for the traces of an attack, and read it. Returns the stores with their final urls."""
     if request.name is not None and not NAME.fullmatch(request.name):
         raise BadInput(f"invalid --name: {request.name!r}", hint="omit it, and the systems in the stores are listed")
@@ -261,14 +286,17 @@ async def _find(
     name, stores = await choose_system(stores, request.name, dialogue)
     roots = [each.config() for each in stores if not each.lacks_key]
     systems = [of_system(each, name) for each in roots]
+    may_refuse = not request.stops_at_traces
     async with (
-        showing_traces([] if request.for_drill else systems, request.as_of, output, may_refuse=True),
+        showing_traces([] if request.for_drill else systems, request.as_of, output, may_refuse=may_refuse) as search,
         naming_hidden_system(systems, name),
     ):
+        if request.stops_at_traces and not request.as_of and search and search.traces:
+            raise TracesFound(search.traces)
         reading = await _read(stores, name, request, dialogue)
     for later in await systems_below(roots, name) if request.as_of else ():
         output.warn(escape(f"there is also a later {name}, under {later}; to get its work, use its own recovery sheet"))
-    return stores, reading
+    return stores, reading, search
 
 
 async def _with_newer(
@@ -289,11 +317,12 @@ async def _with_newer(
         members = members_of(stores, reading)
         newer = newer_stores(members, reading)
         offer = next((each for each in newer if each.argument not in tried), None)
-        if offer is None or request.only:
+        has_quorum = sum(each.answers for each in members) >= QUORUM
+        if offer is None or request.only or (has_quorum and request.attacked_stores):  # it may be the attacker's
             return stores, reading, newer
         tried.add(offer.argument)
         found = await with_known_key(offer, stores, system) if request.file else None
-        if found is None and sum(each.answers for each in members) < QUORUM:
+        if found is None and not has_quorum:
             found = await with_asked_key(offer, system, scratch, dialogue)
         if found:
             output.note(f"{offer.news}, and is used")

@@ -20,7 +20,8 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
 
     [bold]After a disaster[/], name your recovery file, as root on a new machine. The command shows its plan, and asks
     once. It then installs PostgreSQL, recovers the database and the files, protects them again, and starts the
-    services. A file *.recovery in the current folder is found without its name.
+    services. A file *.recovery in the current folder is found without its name. After an attack, it also
+    proposes a time, leads through the change of the stores' keys, and protects with new keys.
 
     [bold]With settings and --into[/], it only restores the database and the files, and changes nothing in the stores.
 
@@ -70,6 +71,16 @@ class RecoverOptions(AsOfOptions, work="run:recover"):
             rich_help_panel=_WITH_FILE,
         ),
     ] = False
+    attack: Annotated[
+        bool | None,
+        typer.Option(
+            "--attack/--no-attack",
+            help="Whether an attacker had the old server, so that all keys are replaced. Default: the stores and the "
+            "data decide.",
+            show_default=False,
+            rich_help_panel=_WITH_FILE,
+        ),
+    ] = None
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show the plan, and change nothing.", rich_help_panel=_WITH_FILE)
     ] = False

@@ -14,10 +14,12 @@ from threefold.cli.init.prompts import dialogue_of_process, wrapped
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.terminal_format import moment
 from threefold.features.drill.stored_estimate import plan_estimate
+from threefold.host.init.after_attack_steps import is_attacked
 from threefold.host.recovering.machine_plan import MachinePlan
 from threefold.kernel.errors import Refused
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.output.words import together
+from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.sheet.printed import file_sets
 from threefold.settings.sections.sections import Settings
@@ -53,6 +55,7 @@ class PlanView:
             "port": self.port,
             "files": [{"name": name, "path": path} for name, path in self._sets],
             "stores_read": list(self.read),
+            "attack": is_attacked(self.settings),
             "production_is_alive": plan.is_alive,
             "install": [asdict(each) for each in plan.packages],
             "stop": [*plan.services, *(each.unit for each in plan.clusters)],
@@ -78,6 +81,7 @@ class PlanView:
         if self.read:
             unread = [each.name for each in self.settings.store if each.name not in self.read]
             yield "stores", f"from {together(self.read)}" + (f", without {together(unread)}" if unread else "")
+        yield from self._attack_rows()
         if plan.packages:
             yield "install", f"{together([each.what for each in plan.packages])}, with apt"
         for service in plan.services:
@@ -94,6 +98,12 @@ class PlanView:
         yield "protection", self.protection
         if self.estimate:
             yield "time", plan_estimate(self.estimate)
+
+    def _attack_rows(self) -> Iterator[tuple[str, str]]:
+        if as_of := self.settings.system.as_of:
+            yield "attack", f"the stores are read as they were at {iso_milliseconds(as_of)}"
+        elif is_attacked(self.settings):
+            yield "attack", "the old keys count as stolen. If there was no attack, add --no-attack"
 
     def _warnings(self) -> Iterator[str]:
         plan = self.plan
@@ -114,8 +124,10 @@ class PlanView:
                 "Production is alive: the old server still saves, so switch it off first. If this machine takes over "
                 "all the same, the old server stops confirming saves, and its newer changes are not brought here."
             )
+        elif is_attacked(self.settings):
+            yield "Keep the attacked server off, and use nothing from it."
         else:
-            yield "The old server has to stay off, or cut off from its users."
+            yield "The old server has to stay off, or cut off from its users. If it was attacked, add --attack."
 
 
 def ask_consent(view: PlanView) -> None:

@@ -27,7 +27,7 @@ from threefold.recover.files.files_request import pending_files
 from threefold.recover.folder.lasting_place import temporary_parent
 
 _FOLDER: Final = "dr"  # as on the sheet, and in the manual
-_OF_THE_WHOLE: Final = ("folder", "store", "yes", "dry_run", "take_over")
+_OF_THE_WHOLE: Final = ("folder", "store", "yes", "dry_run", "take_over", "attack")
 _OF_THE_STEP: Final = ("datadir", "only", "isolated", "for_other_machine")
 
 

@@ -47,29 +47,30 @@ def as_of_time(text: str) -> datetime | None:
 @asynccontextmanager
 async def showing_traces(
     configs: Sequence[StoreConfig], as_of: str | None, output: Output, *, may_refuse: bool
-) -> AsyncIterator[None]:
+) -> AsyncIterator[TraceSearch | None]:
     """Show the traces in these stores before the block runs, and name them in its error. ``as_of`` is the option.
 
+    It yields the search, or None for ``--as-of now``.
     With ``may_refuse``, this raises Refused if a rented server and a second store have lost needed objects: what is
     left can look complete. For buckets alone it only warns, because `store unhide` can repair those.
     """
     if as_of is not None and as_of_time(as_of) is None:
-        yield
+        yield None
         return
     search = await search_for_traces(configs)
     traces = search.traces
     chosen = next((each.as_of for each in configs), None)
     _warn_of_gaps(search, configs, output)
     if traces and not (chosen and chosen <= traces.proposed):
-        show_traces(traces, output, is_chosen=chosen is not None)
+        _show(traces, output, is_chosen=chosen is not None)
     if chosen:
         if later := sum(each > chosen for each in search.erasures):
             output.warn(f"the CRM's ledger has {plural(later, 'erasure')} after that time; erase those people again")
         with _naming_earlier_time(chosen):
-            yield
+            yield search
         return
     if traces is None:
-        yield
+        yield search
         return
 
     servers = {each.name for each in configs if each.kind.has_keeper}
@@ -81,7 +82,7 @@ async def showing_traces(
             hint=f"{hint}; to read only what is left, add --as-of {_NOW}",
         )
     try:
-        yield
+        yield search
     except ThreefoldError as error:
         error.hint = f"{error.hint}; or {hint}" if error.hint and not is_destroyed else hint
         raise
@@ -112,7 +113,7 @@ def _naming_earlier_time(chosen: datetime) -> Iterator[None]:
         raise
 
 
-def show_traces(traces: Traces, output: Output, *, is_chosen: bool) -> None:
+def _show(traces: Traces, output: Output, *, is_chosen: bool) -> None:
     """Print the traces as a warning, and with --json also as data."""
     if output.as_json:
         found = [

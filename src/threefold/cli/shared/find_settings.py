@@ -102,12 +102,13 @@ def find_settings(folder: Path) -> Path:
     """Return the path of ``threefold.toml`` in ``folder``, else of the only one in a folder below it.
 
     If there is none, returns the path in ``folder``, and reading it raises an error with a hint. Raises BadInput if
-    there are several.
+    there are several. A folder with stolen keys gives way to its successor.
     """
     own = folder / local_files.SETTINGS
     if os.path.lexists(own):
         return own
     found = sorted(each for each in folder.glob(f"*/{local_files.SETTINGS}") if not each.parent.name.startswith("."))
+    found = [each for each in found if not os.path.lexists(each.with_name(local_files.ATTACKED))] or found
     if len(found) > 1:
         names = ", ".join(str(each) for each in found)
         raise BadInput(

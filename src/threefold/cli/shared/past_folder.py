@@ -1,13 +1,15 @@
-"""Refuses the commands that protect, write or report the protection, for settings with ``[system] as_of``.
+"""Refuses the commands that protect, write or report the protection, for a folder from the day after an attack.
 
-Such a folder has the keys that an attacker has seen, and its stores are read-only views of the past.
+Such a folder has the keys that an attacker has seen, and with ``[system] as_of`` it only reads the past.
 """
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.parsing.text_file import read_text
 from threefold.kernel.parsing.toml_text import parse_toml
@@ -27,24 +29,25 @@ def needs_the_present(verb: str, subcommand: str) -> bool:
 
 
 def refuse_past(config: Path) -> None:
-    """Raise Refused, with the steps to a new folder, if the settings have ``as_of``."""
-    if not _has_as_of(config):
+    """Raise Refused, with the steps to a new folder, if an attacker may have the folder's keys."""
+    if not (os.path.exists(config.parent / local_files.ATTACKED) or _has_as_of(config)):  # noqa: PTH110 - never raises
         return
-    from threefold.host.init.after_attack_steps import steps_after_attack  # noqa: PLC0415
+    from threefold.host.init.after_attack_steps import is_attacked, steps_after_attack  # noqa: PLC0415
     from threefold.kernel.parsing.time_text import iso_milliseconds  # noqa: PLC0415
     from threefold.settings.home import superuser_of  # noqa: PLC0415
     from threefold.settings.sections.sections import load  # noqa: PLC0415 - slow imports, which few folders need
 
     settings = load(config)
-    if settings.system.as_of is None:
+    if not is_attacked(settings):
         return
     lines = ["it can list and recover. After `threefold recover`, go on with new keys:"]
     for step in steps_after_attack(settings, superuser_of(settings.folder)):
         command, _, remark = step.partition("   # ")
         lines += [f"  # {remark}:", f"  {command}"]
+    as_of = settings.system.as_of
+    when = f" as they were at {iso_milliseconds(as_of)}" if as_of else ""
     raise Refused(
-        f"{settings.folder} protects nothing: it only reads the stores as they were at "
-        f"{iso_milliseconds(settings.system.as_of)}, with keys that an attacker may have",
+        f"{settings.folder} protects nothing: it only reads the stores{when}, with keys that an attacker may have",
         hint="\n".join(lines),
     )
 

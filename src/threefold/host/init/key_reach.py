@@ -7,13 +7,14 @@ from dataclasses import replace
 from pathlib import PurePosixPath
 from typing import Final
 
+from threefold.kernel.clock import SystemClock
 from threefold.recover.before.find_systems import search_store
 from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.address import StoreConfig, location_of
 from threefold.storage.stores.clients import provider_client
 from threefold.storage.stores.failures import failure_of
 from threefold.storage.stores.open_store import driver_of
-from threefold.storage.stores.sftp.ssh_login import login_of
+from threefold.storage.stores.sftp.ssh_login import experience_of, login_of
 from threefold.storage.stores.store import Unknown
 
 _TIMEOUT_S: Final = 20.0
@@ -22,6 +23,7 @@ _TIMEOUT_S: Final = 20.0
 async def is_accepted(config: StoreConfig) -> bool | Unknown:
     """Ask whether a store accepts its key. This is one attempt, because servers ban an address after a few."""
     if not config.kind.is_bucket:
+        experience_of(login_of(config), SystemClock()).has_tried = False  # a person may have changed the key since
         return await driver_of(config.kind).is_accepted(config)
 
     place = location_of(config)
@@ -42,6 +44,11 @@ def public_key_of(config: StoreConfig) -> str:
     """Return the public half of an SFTP store's key, without a comment; "" for any other login."""
     key = login_of(config).key if config.kind.has_keeper and config.secret_access_key else None
     return " ".join(key.export_public_key().decode().split()[:2]) if key else ""
+
+
+def identity_of_key(config: StoreConfig) -> str | None:
+    """Return what two equal keys have in common. An SSH key's text changes with its comment and its passphrase."""
+    return public_key_of(config) or config.secret_access_key
 
 
 async def other_system(config: StoreConfig) -> str:

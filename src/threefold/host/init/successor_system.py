@@ -1,6 +1,6 @@
 """Sets up the system that follows an attack, with stores and a folder to which the attacker has no key.
 
-By default a new store is on the old one's server, at ``URL/after-DATE``. The old objects are at ``URL/NAME``, so the
+A new store is at ``URL/after-DATE``, by default on the old one's server. The old objects are at ``URL/NAME``, so the
 two share none, and a policy or a login that is limited to ``URL`` covers both.
 
 The new folder has the old folder's settings, and none of its secrets. Settings that need a secret are switched off, as
@@ -39,7 +39,7 @@ from threefold.host.init.for_database.store_choice import (
 from threefold.host.init.from_stores import successor
 from threefold.host.init.from_stores.settings_review import review
 from threefold.host.init.from_stores.waiting_settings import is_asked_for
-from threefold.host.init.key_reach import is_accepted, public_key_of
+from threefold.host.init.key_reach import identity_of_key, is_accepted, public_key_of
 from threefold.host.init.settings_change import change_settings
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
@@ -82,14 +82,23 @@ def successor_stores(
     for name, store in zip(STORES, members, strict=True):
         if store.name in named:
             text = _NAME_IN_QUERY.sub("", named[store.name]).rstrip("?&")
-            chosen.append(placed(store_of(name, text, chosen, home, dialogue), dialogue))
+            choice = store_of(name, text, chosen, home, dialogue)
+            if isinstance(choice, RemoteStoreChoice):  # it may have joined the attacked system after the chosen time
+                url = moved_url(choice.store.url, today)
+                choice = replace(choice, store=choice.store.model_copy(update={"url": url}))
+            chosen.append(placed(choice, dialogue))
         elif store.is_served_here or store.url.startswith(UNKNOWN_BUCKET):
             hint = f"name one: --store 'URL?name={store.name}'"
             raise BadInput(f"cannot propose a new place for {store.name}, which has no known server", hint=hint)
         else:
-            moved = store.model_copy(update={"name": name, "url": f"{store.url.rstrip('/')}/after-{today}"})
+            moved = store.model_copy(update={"name": name, "url": moved_url(store.url, today)})
             chosen.append(_with_login(old, moved, home, dialogue, keeps_key=store.name in renewed))
     return chosen
+
+
+def moved_url(url: str, today: date) -> str:
+    """Return the url of a new store on the same server."""
+    return f"{url.rstrip('/')}/after-{today}"
 
 
 def members_of(old: Settings) -> list[Store]:
@@ -141,7 +150,8 @@ def refuse_reuse(old: Settings, new: Settings, renewed: Collection[str]) -> None
             if shares_objects(config, earlier_config):
                 hint = f"give it another folder or prefix, such as {earlier.url.rstrip('/')}/new"
                 raise Refused(f"{store.name} would share its objects with the old store {earlier.name}", hint=hint)
-            if earlier.name not in renewed and _identity(config) and _identity(config) == _identity(earlier_config):
+            key = identity_of_key(config)
+            if earlier.name not in renewed and key and key == identity_of_key(earlier_config):
                 variables = " and ".join(variables_of(store.name))
                 raise Refused(
                     f"the key of {store.name} is one that {old.folder} has, so the attacker may have it too",
@@ -207,11 +217,6 @@ def _at_same_server(old: StoreConfig, new: Settings) -> Store | None:
 def _remote(settings: Settings) -> list[tuple[Store, StoreConfig]]:
     """Return the stores that are not folders of this machine, each with its configuration."""
     return [(store, config_of(settings, store)) for store in settings.store if not store.is_served_here]
-
-
-def _identity(config: StoreConfig) -> str | None:
-    """Return what two equal keys have in common. An SSH key's text changes with its comment and its passphrase."""
-    return public_key_of(config) or config.secret_access_key
 
 
 def require_recovered(old: Settings, *, names_server: bool) -> None:

@@ -20,6 +20,7 @@ from threefold.host.systemd.systemctl import systemctl
 from threefold.kernel import local_files
 from threefold.kernel.disk.atomic_file import replace_file
 from threefold.kernel.errors import BadInput
+from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.parsing.json_records import dump_record, load_record
 from threefold.protect.components import Components
@@ -40,7 +41,8 @@ class WholeRecovery:
     """What a folder remembers of the `threefold recover FILE` that has made it.
 
     ``owners`` names the users of the application's files. The other fields are set once the plan is agreed;
-    ``services`` are the application's.
+    ``services`` are the application's. ``to`` and ``file_versions`` are the chosen values of those options. The fields
+    from ``file`` on are for the day after an attack.
     """
 
     system: str
@@ -50,6 +52,14 @@ class WholeRecovery:
     target: str = ""
     services: tuple[str, ...] = ()
     is_done: bool = False
+    typed_to: str | None = None  # the value of --to in the command that has led to ``to``
+    to: str | None = None
+    file_versions: FileVersions | None = None
+    file: Path | None = None  # the recovery file, which has the stolen keys
+    goes_back: bool = False  # the database in ``into`` is being replaced by one of another time
+    is_approved: bool = False  # the user has looked at the data
+    successor: Path | None = None  # the folder with the new keys
+    predecessor: Path | None = None  # in that folder: the one whose record counts
 
     @classmethod
     def of(cls, folder: Path) -> WholeRecovery | None:

@@ -90,8 +90,9 @@ class _Source:
         versions = self.versions
         if not isinstance(versions, BucketVersions):
             status = await versions.status()
-            ahead = status.now - SystemClock().now()
-            return AttackEvidence(versions.name, (), status.refusals, complete_since=status.complete_since, ahead=ahead)
+            return AttackEvidence(
+                versions.name, (), status.refusals, complete_since=status.complete_since, ahead=status.clock_offset
+            )
         since = await versions.complete_since(with_disabled=True)
         settled = max((each.at for each in await versions.history(LAST_RUN)), default=None)
         return AttackEvidence(versions.name, (), settled=settled, complete_since=since)

@@ -47,6 +47,10 @@ _AS_OF: Final = (
     " The first command shows the traces of the attack, and proposes a time: repeat it with `--as-of TIME`. "
     "The commands then lead to new keys."
 )
+_ONE_COMMAND: Final = (
+    " Add `--attack` to the command with the recovery file: it leads to the last good state, and to new keys. Without "
+    "the file, the first command of step 3 proposes a time for `--as-of`."
+)
 _UNHIDE: Final = " For locked objects, first type `threefold store unhide` with the same `--store` options."
 _SERVE_DISKS: Final = (
     " For disks, run <code>threefold up dr --stores-only</code> in another terminal during the second command."
@@ -167,7 +171,7 @@ def _after_attack(sheet: Sheet) -> str:
     text += "Use the old server and its keys only for reading."
     if sheet.has_servers and sheet.survives_attack is not False:
         text += _HOLD
-    return text + _AS_OF + (_UNHIDE if sheet.has_locks else "")
+    return text + (_ONE_COMMAND if sheet.file else _AS_OF) + (_UNHIDE if sheet.has_locks else "")
 
 
 def _desk(sheet: Sheet) -> str:

@@ -194,7 +194,7 @@ def _credentials(name: str, kind: StoreKind, values: dict[str, str], dialogue: D
         value = value or os.environ.get(variable_of(name, credential), "")
         # Without the first part of the login, the store is opened with the machine's identity.
         if not value and (credential is first or values.get(first.key)):
-            value = _asked_credential(name, credential, dialogue)
+            value = asked_credential(name, credential, dialogue)
         if value:
             file = f"{name}.{credential.file_ending}"
             secrets[file] = value.strip()
@@ -202,7 +202,7 @@ def _credentials(name: str, kind: StoreKind, values: dict[str, str], dialogue: D
     return secrets
 
 
-def _asked_credential(name: str, credential: Credential, dialogue: Dialogue) -> str:
+def asked_credential(name: str, credential: Credential, dialogue: Dialogue) -> str:
     """Ask for one part of a login. A required one is "" only without a terminal."""
     default = next(filter(None, map(os.environ.get, credential.default_variables)), "")
     question = f"{name}: {credential.question}" + (f" [{default}]" if default else "")

@@ -23,7 +23,7 @@ from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.sftp.host_keys import fingerprints_of
 from threefold.storage.stores.store import Unknown
 
-_ADDRESS_KEYS: Final = ("name", "url", "endpoint", "region", "allow_http", "host_key")
+ADDRESS_KEYS: Final = ("name", "url", "endpoint", "region", "allow_http", "host_key")
 _KEY_ATTEMPTS: Final = 3
 
 
@@ -60,7 +60,7 @@ def newer_stores(members: Sequence[Member], reading: StoredSystem) -> list[Newer
         is_remote = "folder" not in table and table.get("provider") != f"own-{member.name}"
         if member.answers or not is_remote or str(table.get("url", UNKNOWN_BUCKET)).startswith(UNKNOWN_BUCKET):
             continue
-        store = Store.model_construct(**{key: table[key] for key in _ADDRESS_KEYS if key in table})
+        store = Store.model_construct(**{key: table[key] for key in ADDRESS_KEYS if key in table})
         if _differs(member.given, store) if member.given else now.generation:
             replaces = now.leaving if now.joining == member.name else ""
             found.append(NewerStore(store, reading.settings.certificates.get(member.name, ""), replaces))
@@ -80,7 +80,7 @@ async def with_known_key(newer: NewerStore, known: Sequence[GivenStore], system:
     """
     with_keys = {each.secret: each for each in known if each.store.private_key and each.secret}
     for other in with_keys.values() if newer.store.host_key else ():
-        given = replace(other.changed(**newer.store.model_dump(include=set(_ADDRESS_KEYS))), is_named=True)
+        given = replace(other.changed(**newer.store.model_dump(include=set(ADDRESS_KEYS))), is_named=True)
         if await has_system(given.config(), system) is True:
             return given
     return None

@@ -58,7 +58,13 @@ class Draft:
 
 
 def draft_of(
-    folder: Path, reading: StoredSystem, members: Sequence[Member], *, port: int | None = None, served: bool = False
+    folder: Path,
+    reading: StoredSystem,
+    members: Sequence[Member],
+    *,
+    port: int | None = None,
+    served: bool = False,
+    is_attacked: bool = False,
 ) -> Draft:
     """Decide the folder's content. ``served``: disks keep the ports at which they are served now. Raises BadInput."""
     stored = reading.settings
@@ -72,8 +78,8 @@ def draft_of(
     is_desk = stored.tables.get("desk", {}).get("here") is True
     has_only_disks = len(disks) == sum(each.is_usable for each in members) >= QUORUM
     as_of = next((each.given.as_of for each in members if each.given), None)
-    # `up` refuses a folder that reads the past, so `recover` has to make its database.
-    owns_primary = OWN_SECRETS[0] in own and (has_only_disks or is_desk) and not as_of
+    # `up` refuses a folder with stolen keys, so `recover` has to make its database.
+    owns_primary = OWN_SECRETS[0] in own and (has_only_disks or is_desk) and not (as_of or is_attacked)
     if owns_primary:  # `up --new-store` creates a lost one
         disks += [each for each in members if not each.is_usable and (not is_desk or _was_disk(each))]
     rest = copy.deepcopy({name: each for name, each in stored.tables.items() if name not in {"keys", "store"}})

@@ -235,6 +235,13 @@ async def read_system(
         )
 
 
+async def read_settings(given: Sequence[GivenStore], reading: StoredSystem) -> StoredSettings | None:
+    """Return the newest settings in these stores that the keys of an earlier ``reading`` open."""
+    system = reading.settings.system
+    async with AsyncExitStack() as closing:
+        return (await read_newest(_opened(given, system, closing), reading.keyring, system)).settings
+
+
 async def _has_all_keys(keyring: Keyring, stores: Mapping[str, ObjectStore]) -> bool:
     """Decide whether each store lists only wrapped keys whose master key is in the keyring."""
     listings = await asyncio.gather(*(list_keys(store, object_keys.WRAPPED) for store in stores.values()))
