@@ -23,10 +23,9 @@ from threefold.storage.files.replacements import (
     RUN_US,
     FileChange,
     JudgedReplacement,
+    Pairing,
     Replacement,
     identity_of,
-    moves,
-    replacements,
 )
 
 _MIN_FILES_OF_SMALL_SET: Final = 3
@@ -83,8 +82,9 @@ class SetChanges:
 
     def __init__(self, histories: Mapping[bytes, Sequence[Version]], at_moment: State, files: int) -> None:
         changes = [FileChange(*pair) for each in histories.values() for pair in _with_predecessors(each)]
-        self.replacements = replacements(changes)
-        self.moves = moves(changes)
+        pairing = Pairing(changes)
+        self.replacements = pairing.replacements()
+        self.moves = pairing.moves
         self.files = files
         self._histories = histories
         at_end = {path: each[-1] for path, each in histories.items() if each[-1].kind is Kind.FILE}

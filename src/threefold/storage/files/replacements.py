@@ -7,7 +7,7 @@ gets another path has *moved*, and replaces nothing. The files agent and a recov
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -17,7 +17,9 @@ from threefold.storage.files.file_version import Kind, Version
 MIN_DAMAGED_FILES: Final = 5  # fewer can be a person's own encrypted files
 RUN_US: Final = 86_400_000_000  # a longer pause ends a run of replacements
 AT_ONCE_US: Final = 10_000_000  # between two steps of a program on one file
-_MAX_CANDIDATES: Final = 200  # for the successor of one file, before its deletion and after it
+_MAX_CANDIDATES: Final = 1000  # for the successor of one file, before its deletion and after it
+_SAMPLED_DELETIONS: Final = 200
+_USUAL_ADDITIONS: Final = 64  # padding makes them differ by up to a block
 
 
 class FileChange(NamedTuple):
@@ -52,16 +54,9 @@ def identity_of(version: Version) -> bytes:
     return version.data or b"/" + version.path
 
 
-def moves(changes: Iterable[FileChange]) -> list[Replacement]:
-    """Return each deleted file whose content has appeared at another path, with its version there."""
-    return _Pairing(changes).moves
-
-
 def replacements(changes: Iterable[FileChange]) -> list[Replacement]:
     """Return the replacements among these changes, the oldest first. The changes of each path must be in order."""
-    pairing = _Pairing(changes)
-    found = [*pairing.overwrites, *pairing.successors()]
-    return sorted(found, key=lambda each: each.after.changed_us)
+    return Pairing(changes).replacements()
 
 
 def judged(found: Iterable[Replacement], contents: Mapping[bytes, Content]) -> list[JudgedReplacement]:
@@ -92,22 +87,24 @@ def _is_file(version: Version | None) -> bool:
     return version is not None and version.kind is Kind.FILE
 
 
-class _Pairing:
-    """Sorts changes into overwrites and moves, and keeps the other deletions and new files for `successors`."""
+class Pairing:
+    """Finds the replacements among changes. ``moves`` has each deleted file with its version at another path."""
 
     def __init__(self, changes: Iterable[FileChange]) -> None:
-        self.overwrites: list[Replacement] = []
+        self._overwrites: list[Replacement] = []
         self.moves: list[Replacement] = []
         self._deletions: list[_Deletion] = []
         self._created: list[Version] = []
         self._last_sizes: dict[bytes, int] = {}
-        arrivals: defaultdict[bytes, deque[Version]] = defaultdict(deque)
+        arrivals: defaultdict[bytes, list[Version]] = defaultdict(list)
         deletions = []
         for before, after in changes:
             if _is_file(after):
                 self._add_file(before, after, arrivals)
             elif before and before.kind is Kind.FILE and before.size:
                 deletions.append(_Deletion(before, after.changed_us))
+        for copies in arrivals.values():
+            copies.sort(key=_time)
         for deletion in sorted(deletions, key=lambda each: each.at_us):
             if moved := _take_copy(arrivals[deletion.file.data], deletion):
                 self.moves.append(Replacement(deletion.file, moved))
@@ -116,17 +113,21 @@ class _Pairing:
         moved_here = {each.after for each in self.moves}
         self._created = [each for each in self._created if each not in moved_here]
 
-    def _add_file(self, before: Version | None, after: Version, arrivals: Mapping[bytes, deque[Version]]) -> None:
+    def _add_file(self, before: Version | None, after: Version, arrivals: Mapping[bytes, list[Version]]) -> None:
         self._last_sizes[after.path] = after.size
         if before is None or before.kind is not Kind.FILE:
             self._created.append(after)
         elif before.data != after.data:
-            self.overwrites.append(Replacement(before, after))
+            self._overwrites.append(Replacement(before, after))
         else:
             return
         arrivals[after.data].append(after)
 
-    def successors(self) -> Iterator[Replacement]:
+    def replacements(self) -> list[Replacement]:
+        """Return the overwrites, and the deleted files with their successors, the oldest first."""
+        return sorted([*self._overwrites, *self._successors()], key=lambda each: each.after.changed_us)
+
+    def _successors(self) -> Iterator[Replacement]:
         """Pair deleted files with new ones: first by their names, and then by their folders, times and sizes."""
         by_stem: defaultdict[bytes, list[Version]] = defaultdict(list)
         for each in self._created:
@@ -142,17 +143,33 @@ class _Pairing:
             else:
                 unpaired.append(deletion)
 
+        yield from self._nameless(unpaired, [each for each in self._created if each not in taken])
+
+    def _nameless(self, deletions: Sequence[_Deletion], created: Sequence[Version]) -> Iterator[Replacement]:
+        """Pair deleted files with new ones of any name that have appeared with them in the same folder.
+
+        A cipher adds about the same number of bytes to each file, and an upload that fits by chance does not.
+        """
         by_folder: defaultdict[bytes, list[Version]] = defaultdict(list)
-        for each in sorted(self._created, key=lambda each: each.changed_us):
-            if each not in taken:
-                by_folder[_folder(each.path)].append(each)
-        # A cipher adds the same number of bytes to each file, and an upload that fits by chance does not.
-        added = Counter(more for each in unpaired for more, _ in self._fitting(by_folder, each))
-        for deletion in unpaired:
-            if fitting := [each for each in self._fitting(by_folder, deletion) if each[1] not in taken]:
-                _, found = max(fitting, key=lambda each: (added[each[0]], -each[0]))
-                taken.add(found)
-                yield Replacement(deletion.file, found)
+        by_size: defaultdict[tuple[bytes, int], list[Version]] = defaultdict(list)
+        for each in sorted(created, key=_time):
+            by_folder[_folder(each.path)].append(each)
+            by_size[_folder(each.path), self._last_sizes[each.path]].append(each)
+        added = Counter(
+            self._last_sizes[each.path] - deletion.file.size
+            for deletion in deletions[:: len(deletions) // _SAMPLED_DELETIONS + 1]
+            for each in _near(by_folder[_folder(deletion.file.path)], deletion)
+            if fits_ciphertext(deletion.file.size, self._last_sizes[each.path])
+        )
+        usual = [more for more, _ in added.most_common(_USUAL_ADDITIONS)]
+        for deletion in deletions:
+            old = deletion.file
+            for more in usual:
+                fitting = by_size.get((_folder(old.path), old.size + more), [])
+                if found := next(_near(fitting, deletion), None):
+                    fitting.remove(found)
+                    yield Replacement(old, found)
+                    break
 
     def _is_named(self, new: Version, deletion: _Deletion) -> bool:
         """Decide whether a new file succeeds a deleted one by its name, as ``a.pdf.x`` and ``a.x`` do ``a.pdf``."""
@@ -165,27 +182,34 @@ class _Pairing:
             return new.changed_us >= deletion.at_us
         return new.path.startswith(old.path) or fits_ciphertext(old.size, self._last_sizes[new.path])
 
-    def _fitting(self, by_folder: Mapping[bytes, list[Version]], deletion: _Deletion) -> Iterator[tuple[int, Version]]:
-        """Yield the new files that have appeared with a deletion and can be its ciphertext, with the added bytes."""
-        old = deletion.file
-        in_folder = by_folder.get(_folder(old.path), [])
-        at = bisect_left(in_folder, deletion.at_us, key=lambda each: each.changed_us)
-        for each in in_folder[max(at - _MAX_CANDIDATES, 0) : at + _MAX_CANDIDATES]:
-            size = self._last_sizes[each.path]
-            is_near = old.changed_us < each.changed_us and abs(each.changed_us - deletion.at_us) < AT_ONCE_US
-            if is_near and each.path != old.path and fits_ciphertext(old.size, size):
-                yield size - old.size, each
 
-
-def _take_copy(copies: deque[Version], deletion: _Deletion) -> Version | None:
-    """Remove and return the first version with a deleted file's content that is no older than that file."""
+def _near(created: Sequence[Version], deletion: _Deletion) -> Iterator[Version]:
+    """Yield those of the new files, which are sorted by time, that have appeared at about the time of a deletion."""
     old = deletion.file
-    for each in copies:
-        is_newer = each.changed_us >= old.changed_us and each != old
-        if is_newer and abs(each.changed_us - deletion.at_us) < RUN_US:
-            copies.remove(each)
-            return each
-    return None
+    at = bisect_left(created, deletion.at_us, key=_time)
+    first = bisect_left(created, deletion.at_us - AT_ONCE_US, key=_time)
+    end = bisect_left(created, deletion.at_us + AT_ONCE_US, key=_time)
+    for each in created[max(first, at - _MAX_CANDIDATES) : min(end, at + _MAX_CANDIDATES)]:
+        if each.changed_us > old.changed_us and each.path != old.path:
+            yield each
+
+
+def _time(version: Version) -> int:
+    return version.changed_us
+
+
+def _take_copy(copies: list[Version], deletion: _Deletion) -> Version | None:
+    """Remove and return the copy of a deleted file that has appeared nearest to its deletion. They are in order."""
+    old = deletion.file
+    at = bisect_left(copies, deletion.at_us, key=_time)
+    nearest = [
+        (abs(copies[index].changed_us - deletion.at_us), index)
+        for index in range(max(at - 2, 0), min(at + 1, len(copies)))
+        if copies[index].changed_us >= old.changed_us and copies[index] != old
+    ]
+    if not nearest or min(nearest)[0] >= RUN_US:
+        return None
+    return copies.pop(min(nearest)[1])
 
 
 def _stems(path: bytes) -> Sequence[bytes]:
