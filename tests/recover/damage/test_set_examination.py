@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from tests.support.ransomware.samples import zipped
 from tests.support.storage.files import contents
 from tests.system.ransomware.office import Office
 from threefold.kernel.file_versions import FileVersions
@@ -105,6 +106,18 @@ async def test_damage_that_was_repaired_no_longer_counts(office) -> None:
     for name, content in before.items():
         office.write(name, content)
     assert (await examined(office))[0] is None
+
+
+async def test_an_upload_with_the_attackers_ending_stays(office) -> None:
+    names = list(await fill(office))
+    office.write("earlier.zip", zipped(office.chance))
+    await office.wait(60)
+    for name in names[:20]:
+        (office.root / f"{name}.zip").write_bytes(os.urandom(len(office.good[name])))
+        (office.root / name).unlink()
+    (office.root / f"{names[20]}.zip").write_bytes(os.urandom(100))  # the program was stopped here
+    office.write("later.zip", zipped(office.chance))
+    assert (await examined(office))[1] == office.good
 
 
 async def test_deleted_files_come_back_only_beside_another_sign(office) -> None:

@@ -1,4 +1,4 @@
-"""Chooses the last good version of each path of a damaged set. Pure.
+"""Chooses the last good version of each path of a damaged set. It sends no request.
 
 A file that the attacker has renamed, or has replaced by one with another name, gets its own name back. One that was
 deleted during the attack comes back too. A version that is not used stays in the stores.
@@ -7,7 +7,7 @@ deleted during the attack comes back too. A version that is not used stays in th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -16,8 +16,9 @@ from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.recover.damage.file_damage import FileDamage
 from threefold.storage.files.choice import NO_LIMIT, Chooser, Chosen, Moment, Why
 from threefold.storage.files.content import Outcome
-from threefold.storage.files.file_version import Kind, Version, microseconds, time_of
+from threefold.storage.files.file_version import Kind, Version, decode, microseconds, time_of
 from threefold.storage.files.replacements import AT_ONCE_US, RUN_US, Replacement
+from threefold.storage.files.version_table import VersionTable
 
 
 @dataclass(slots=True)
@@ -46,9 +47,9 @@ class GoodVersions:
 
 
 def good_versions(
-    damage: FileDamage, paths: Iterable[Sequence[Version]], chooser: Chooser, moment: Moment, rule: FileVersions | None
+    damage: FileDamage, table: VersionTable, chooser: Chooser, moment: Moment, rule: FileVersions | None
 ) -> GoodVersions | None:
-    """Choose the versions of a set's ``paths``, which are in tree order. Returns None if the moment has no damage.
+    """Choose the versions of all paths in a set's ``table``. Returns None if the moment has no damage.
 
     With a ``rule`` other than STORED, versions from after the moment count too.
     """
@@ -56,8 +57,9 @@ def good_versions(
     until_us = NO_LIMIT if goes_on or moment.at is None else microseconds(moment.at)
     last_us = max(version.changed_us for each in damage.files for version in each.later or [each.before])
     result = GoodVersions(damage.since_us, max(last_us, damage.files[-1].at_us), rule or FileVersions.GOOD)
-    rules = _Rules(damage, takes_unclear=rule is FileVersions.UNCLEAR)
-    for versions in paths:
+    rules = _Rules(damage, table.records, takes_unclear=rule is FileVersions.UNCLEAR)
+    for _, records in table.walk():
+        versions = list(map(decode, records))
         stored = chooser.choose(versions)
         history = _up_to(chooser.lineage.visible(versions), until_us, stored)
         if not history:
@@ -90,7 +92,7 @@ def _up_to(history: Sequence[Version], until_us: int, stored: Chosen | None) -> 
 class _Rules:
     """Knows the versions and the names that an attack has made, and chooses a path's version without them."""
 
-    def __init__(self, damage: FileDamage, *, takes_unclear: bool) -> None:
+    def __init__(self, damage: FileDamage, exists: Callable[[bytes], object], *, takes_unclear: bool) -> None:
         hit = [each for each in damage.files if each.outcome is Outcome.DAMAGED or not takes_unclear]
         self._since_us = hit[0].at_us if hit else NO_LIMIT
         self._bad = {version for each in hit for version in each.later}
@@ -105,7 +107,10 @@ class _Rules:
         succeeded = [Replacement(each.before, each.later[-1]) for each in hit if each.later]
         endings = Counter(filter(None, map(_added_ending, (*lasting, *succeeded))))
         self._endings = tuple(ending for ending, count in endings.items() if count > 1 or len(endings) == 1)
-        self._renamed = {each.before.path for each in moves if _added_ending(each) in self._endings}
+        hostile = [each for each in moves if _added_ending(each) in self._endings]
+        self._renamed = {each.before.path for each in hostile}
+        self._new_names = {each.after.path for each in hostile}
+        self._exists = exists
         self._moved = {each.before.path for each in moves} - {each.before.path for each in hit}
 
     def is_unclear(self, version: Version) -> bool:
@@ -119,7 +124,7 @@ class _Rules:
     def choose(self, history: Sequence[Version], *, is_needed: bool) -> Version | None:
         """Return the last good one of a path's versions, or None. ``is_needed``: the path exists at the moment."""
         first, last = history[0], history[-1]
-        if last.path.endswith(self._endings) and first.changed_us >= self._since_us - RUN_US:
+        if self._is_attackers_name(first):
             return None
         if last.kind is Kind.DELETED and not (is_needed or self._returns(first, last)):
             return None
@@ -131,6 +136,14 @@ class _Rules:
             elif each.kind is not Kind.DELETED:
                 return each
         return None
+
+    def _is_attackers_name(self, first: Version) -> bool:
+        """Decide whether a path is another file's with the attacker's ending. An upload can have that ending too."""
+        if first.path in self._new_names:
+            return True
+        if first.changed_us < self._since_us - AT_ONCE_US:
+            return False
+        return any(first.path.endswith(each) and self._exists(first.path.removesuffix(each)) for each in self._endings)
 
     def _is_bad(self, version: Version) -> bool:
         has_bad_data = version.changed_us >= self._since_us - AT_ONCE_US and version.data in self._bad_data

@@ -64,7 +64,7 @@ class SetExamination:
         """Choose the versions that take the place of the damaged ones, or return None if there are none. Blocks."""
         if self.damage is None:
             return None
-        return good_versions(self.damage, self._paths(), self._chooser, self._moment, self._rule)
+        return good_versions(self.damage, self._catalogue.table, self._chooser, self._moment, self._rule)
 
     async def _judge(self, changes: SetChanges, wanted: Sequence[Replacement]) -> list[ChangedFile]:
         """Read the versions of these replacements, and the earlier ones of each file back to one that has a type."""

@@ -65,21 +65,21 @@ def judged(found: Iterable[Replacement], contents: Mapping[bytes, Content]) -> l
     A program can empty a file, and then write it in steps. So a version that soon follows a doubtful one without a
     type is compared with the last good one. A replacement whose content is unknown is left out.
     """
-    originals: dict[bytes, Version] = {}
+    doubtful: dict[bytes, JudgedReplacement] = {}  # by their results
     results = []
     for before, after in found:
-        is_next_step = after.changed_us - before.changed_us < RUN_US
-        original = originals.get(identity_of(before), before) if is_next_step else before
+        step = doubtful.get(identity_of(before))
+        original = step.before if step and after.changed_us - step.after.changed_us < RUN_US else before
         if original.data not in contents or after.data not in contents:
             continue
         outcome = Outcome.GOOD
         if original.data != after.data:
             outcome = outcome_of(contents[original.data], contents[after.data])
-        if outcome is Outcome.GOOD or contents[after.data].type:
-            originals.pop(identity_of(after), None)
-        else:
-            originals[identity_of(after)] = original
         results.append(JudgedReplacement(original, after, outcome))
+        if outcome is Outcome.GOOD or contents[after.data].type:
+            doubtful.pop(identity_of(after), None)
+        else:
+            doubtful[identity_of(after)] = results[-1]
     return results
 
 
