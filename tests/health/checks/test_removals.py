@@ -164,9 +164,14 @@ async def test_own_work_and_a_replaced_disk_are_no_attack_and_a_refill_ends_none
 async def test_stores_that_keep_nothing_are_suspect_from_the_second_one_on() -> None:
     async with site() as env:
         await env.protect()
-        for name, expected in (("S1", False), ("S2", True)):
+        for name, expected in (("S3", False), ("S1", False), ("S2", True)):
             epoch = (await env.whole()).epoch
-            async with env.parts() as parts:
-                await parts.stores[name].delete(["format"])
+            if name == "S3":  # it gets a new disk
+                env.stores[name].kill()
+                env.stores[name].wipe()
+                env.stores[name].start()
+            else:
+                async with env.parts() as parts:
+                    await parts.stores[name].delete(["format"])
             await env.status_when(lambda found, epoch=epoch: found["leader"]["epoch"] > epoch)
-            await env.status_when(lambda found, expected=expected: ("S1+S2" in str(found["reasons"])) == expected)
+            await env.status_when(lambda found, expected=expected: ("/S1+S2/" in str(found["reasons"])) == expected)

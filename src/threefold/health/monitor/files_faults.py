@@ -9,7 +9,15 @@ from typing import Final
 from threefold.health.facts.fact_cache import FactCache, RefreshPace
 from threefold.health.facts.fact_table import FILES_AGENT
 from threefold.health.facts.store_access import StoreAccess
-from threefold.health.rules.files_condition import Cause, SetCondition, agent_id, assess_files, attack_on, fault_id
+from threefold.health.rules.files_condition import (
+    Cause,
+    SetCondition,
+    agent_id,
+    assess_files,
+    attack_id,
+    attack_on,
+    fault_id,
+)
 from threefold.health.rules.protection import Commits
 from threefold.kernel.clock import Clock
 from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Severity
@@ -94,9 +102,10 @@ class FilesFaults:
         for each in conditions:
             name = each.wanted.name
             for kind, reason in self._faults(each).items():
-                yield reason or Finding(fault_id(name, kind), Severity.OK, f"files {name}: {_ENDED[kind]}")
+                fault = attack_id(name) if kind == FilesProblemKind.ENCRYPTED else fault_id(name, kind)
+                yield reason or Finding(fault, Severity.OK, f"files {name}: {_ENDED[kind]}")
         known = {f"files-agent/{each.standby}" for each in self.sets} | {f"files/{each.name}" for each in self.sets}
-        attacks = {fault_id(each.name, FilesProblemKind.ENCRYPTED) for each in self.sets}
+        attacks = {attack_id(each.name) for each in self.sets}
         for fault in open_faults:
             if fault.startswith(IN_FILES) and fault not in attacks:
                 yield Finding(fault, Severity.OK, f"{fault.rpartition('/')[2]} is no longer in [[files]]")

@@ -105,7 +105,12 @@ def agent_id(standby: str) -> str:
 
 def fault_id(set_name: str, kind: str) -> str:
     """Return the id of a finding about a set of files. ``kind`` is a `Cause` or a `FilesProblemKind`."""
-    return f"{IN_FILES}/{set_name}" if kind == FilesProblemKind.ENCRYPTED else f"files/{set_name}/{kind}"
+    return f"files/{set_name}/{kind}"
+
+
+def attack_id(set_name: str) -> str:
+    """Return the id of a suspected attack on a set. It is not below "files", whose alerts are only warnings."""
+    return f"{IN_FILES}/{set_name}"
 
 
 def assess_files(
@@ -124,7 +129,7 @@ def attack_on(wanted: WantedSet, seen: BeaconSeen) -> Finding | None:
     beacon, _ = seen
     own = (each for each in (beacon.sets if beacon else ()) if each.name == wanted.name)
     found = (each for status in own for each in status.problems if each.kind == FilesProblemKind.ENCRYPTED)
-    attacks = (replace(each, id=fault_id(wanted.name, each.kind), at_once=True) for each in found)
+    attacks = (replace(each, id=attack_id(wanted.name), at_once=True) for each in found)
     return next((each.extended(f"files {wanted.name}: ") for each in attacks), None)
 
 

@@ -39,9 +39,8 @@ from threefold.storage.quorum.send_queue import SendQueue
 from threefold.storage.quorum.store_status import Format, read_store_statuses
 from threefold.storage.stores.health import StoreOperation
 from threefold.storage.stores.probe import probe
-from threefold.storage.stores.store import ABSENT
+from threefold.storage.stores.store import ABSENT, reconnections
 
-_EMPTIED = "the store answers without the log's format object: it was emptied"
 _FILL_PERIOD_S = 2.0
 _MEMORY_PERIOD_S = 5.0  # how often the leader checks that each store still has its data
 _START_PERIOD_S = 25.0  # after this time, the next check also asks for the epoch's slot 0, if the log has grown
@@ -92,6 +91,7 @@ class Voters:
         self._have_start: set[str] = set()  # the stores that have shown slot 0 of this epoch
         self._start_asked = (-inf, self._appender.settled)  # when it was last asked for, and the log's end then
         self._maybe_misread: set[str] = set()  # lost stores that sent a wrong format object, and did not lack it
+        self._whole_on: dict[str, int] = {}  # by store: the connection on which its last check has found ``format``
         self._refused: set[str] = set()  # stores that this epoch does not try to admit again
         self._second_looks = {name: SecondLook(the_line().route(each).speed) for name, each in deps.stores.items()}
         self._joining = joining
@@ -110,6 +110,7 @@ class Voters:
             rereads_start = self._is_start_due()
             for name in list(self._appender.queues):
                 answer = await read_known_format(self._deps.stores[name], self._log.incarnations[name])
+                self._note_emptying(name, answer)
                 if why := self._loss_in(name, answer):
                     self._appender.drop(name)
                     self._note_loss(name, why)
@@ -118,6 +119,14 @@ class Voters:
                 elif isinstance(answer, bytes):
                     await self._ask_for_receipts(name, rereads_start=rereads_start)
             await self._until_check_is_due()
+
+    def _note_emptying(self, name: str, answer: Answer) -> None:
+        """Record that a store has lost ``format`` without an interruption. A new disk causes one, a delete does not."""
+        connection = reconnections(self._deps.stores[name])
+        if self._whole_on.pop(name, None) == connection and answer is ABSENT:
+            self._deps.feed.emptied[name] = Emptied(self._epoch.number, self._deps.clock.now())
+        if isinstance(answer, bytes):
+            self._whole_on[name] = connection
 
     def _is_start_due(self) -> bool:
         """Decide whether this check asks each store for slot 0, and record it if so."""
@@ -153,14 +162,12 @@ class Voters:
         """Log once that a store has lost data, and keep the reason for the status."""
         if self._lost.get(name) != why:
             self._lost[name] = why
-            if why == _EMPTIED:
-                self._deps.feed.emptied[name] = Emptied(self._epoch.number, self._deps.clock.now())
             self._deps.report("store lost", level="error", store=name, reason=why)
 
     def _loss_in(self, name: str, answer: Answer) -> str:
         """Say how this answer to a read of ``format`` shows that the store has lost its data; "" if it does not."""
         if answer is ABSENT:
-            return _EMPTIED
+            return "the store answers without the log's format object: it was emptied"
         if not isinstance(answer, bytes):
             return ""
         try:

@@ -23,7 +23,7 @@ from threefold.storage.stores.beacons import BeaconCopies
 
 
 class Emptied(NamedTuple):
-    """When the leader has found a store emptied."""
+    """When the leader has found a store emptied, although its server had run without an interruption."""
 
     epoch: int
     at: datetime
