@@ -35,6 +35,10 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         passed["request"] = request
         raise NotFound("no snapshot")
 
+    async def no_damage(*_: Any) -> None:
+        return None
+
+    monkeypatch.setattr(command, "find_damage", no_damage)
     settings = SimpleNamespace(files=(), source=None, system=SimpleNamespace(as_of=None))
     monkeypatch.setattr(KeyOptions, "settings", settings)
     monkeypatch.setattr(KeyOptions, "open", parts)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 from pathlib import Path
 from random import Random
 
@@ -70,6 +71,12 @@ async def test_every_default_gives_the_good_files_and_the_database_before_the_da
         said, rows, files = await recover(here, "--to", "latest", "--file-versions", "good", "--json")
         assert (rows, files) == (13, good)
         assert json.loads(said.splitlines()[-1])["files"][0]["damage"]["damaged"]["count"] == 13
+
+        shutil.rmtree(uploads)
+        result = await here.recover()
+        assert files_in(uploads) == good
+        assert any("--after-attack" in each for each in result["next_steps"])
+        here.primary.server.kill()
 
         said, rows, files = await recover(here, "--file-versions", "stored")
         assert files.items() >= encrypted.items()

@@ -15,7 +15,7 @@ from rich.table import Table
 
 from threefold.cli.recover.damage_view import verdict_after_damage
 from threefold.cli.recover.protection_steps import managed_steps, protection_steps
-from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps, placing_steps
+from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps, needs_new_keys, placing_steps
 from threefold.cli.shared import terminal_format
 from threefold.cli.shared.terminal import Terminal
 from threefold.host.init.from_stores.successor import has_source, is_recovered
@@ -286,7 +286,7 @@ def _with_service(step: str) -> str:
 
 def _successor_steps(order: RecoveryOrder, recovery: RecoveryResult, files: FilesOutcome, superuser: str) -> list[str]:
     """List the steps that protect a successor. For the database of a cluster manager, `managed_steps` has them."""
-    if (recovery.manager or not recovery.server) and not order.settings.system.as_of:
+    if (recovery.manager or not recovery.server) and not needs_new_keys(order.settings, files):
         return files_steps(files, order.settings, superuser, managed=bool(recovery.manager))
     return protection_steps(order.settings, order.config, files, superuser)
 

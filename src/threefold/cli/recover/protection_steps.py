@@ -7,8 +7,8 @@ from pathlib import Path
 
 from rich.markup import escape
 
-from threefold.cli.recover.recovered_files import files_steps, up_step
-from threefold.host.init.after_attack_steps import is_attacked, steps_after_attack
+from threefold.cli.recover.recovered_files import files_steps, needs_new_keys, up_step
+from threefold.host.init.after_attack_steps import steps_after_attack
 from threefold.host.init.from_stores.successor import has_source
 from threefold.host.recovering.files_step import FilesOutcome
 from threefold.host.up.up_lock import is_free
@@ -46,7 +46,7 @@ def protection_steps(settings: Settings, config: Path, files: FilesOutcome, supe
 
     In each step, a command follows a colon and two spaces.
     """
-    if is_attacked(settings):
+    if needs_new_keys(settings, files):
         return [*files_steps(files, settings), *_with_new_keys(settings, superuser)]
     home = Home(settings.folder, settings)
     option = shlex.join(["--config", str(config.absolute())])

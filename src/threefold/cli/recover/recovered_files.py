@@ -12,6 +12,7 @@ from rich.markup import escape
 
 from threefold.cli.recover.damage_view import set_damage_lines
 from threefold.cli.shared.terminal_format import moment
+from threefold.host.init.after_attack_steps import is_attacked
 from threefold.host.recovering.files_step import FilesOutcome
 from threefold.host.up.up_lock import is_free
 from threefold.kernel.installation import in_image
@@ -119,12 +120,17 @@ def placing_steps(files: FilesOutcome, settings: Settings) -> list[str]:
     return steps
 
 
+def needs_new_keys(settings: Settings, files: FilesOutcome) -> bool:
+    """Decide whether an attacker has been on the old server, and so may have the keys of these settings."""
+    return is_attacked(settings) or any(each.good and each.good.damaged.count for each in files.sets)
+
+
 def files_steps(
     files: FilesOutcome, settings: Settings, superuser: str = "postgres", *, managed: bool = False
 ) -> list[str]:
     """What protects the files of a server that replaces the old one. ``managed``: by a cluster manager."""
     steps = placing_steps(files, settings)
-    if not _placed(files) or settings.system.as_of:
+    if not _placed(files) or needs_new_keys(settings, files):
         return steps
     if deployment_of(settings).up_protects_existing_database and not managed:
         return [*steps, up_step(settings, "the database and its files", superuser)]
