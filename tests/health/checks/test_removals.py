@@ -112,6 +112,10 @@ async def test_encrypted_files_and_removals_are_told_until_a_person_accepts_them
     assert len(found) == 3
     checking = env.run("status", "--check")
     assert await checking.ended() == 2
+    checking = env.run("check")
+    await checking.ended()
+    assert "an attack is suspected" in checking.output
+    assert "files/uploads/encrypted" not in checking.output
     kept = (await env.done("prune", "--dry-run"))["unaccepted"]
     assert len(kept) == 3
 

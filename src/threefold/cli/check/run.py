@@ -30,6 +30,7 @@ from threefold.kernel.output.words import plural, together
 from threefold.protect.applications.acceptance import quoted
 from threefold.protect.components import open_parts
 from threefold.protect.reports.stored_findings import finding_record
+from threefold.protect.reports.suspected_attack import SUSPECTED_ATTACK
 
 _WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _LEVELS: Final = {Severity.OK: "fine", Severity.NOTE: "fine", Severity.CRITICAL: "failed"}  # any other: "warning"
@@ -41,7 +42,7 @@ _MARKS: Final = {
     Severity.UNKNOWN: "[yellow]?[/]",
     Severity.CRITICAL: "[bold red]✗[/]",
 }
-_NOT_TO_ACCEPT: Final = frozenset({"accept", "standby-absent", "log-unchecked"})
+_NOT_TO_ACCEPT: Final = frozenset({"accept", "standby-absent", "log-unchecked", SUSPECTED_ATTACK})
 _TO_ACCEPT: Final = "To accept a warning, add its id to `accept` in [system]:"
 _PLAIN_SUBJECTS: Final = {
     "inotify": "watched folders",

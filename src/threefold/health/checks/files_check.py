@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold.health.requirements.file_set_check import LocalSet, check_path, check_queries, check_watches
 from threefold.health.requirements.files_survey import FolderSurvey
-from threefold.health.rules.files_condition import fault_id
+from threefold.health.rules.files_condition import attack_id, fault_id
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.finding import Finding, Severity, Trait
@@ -90,7 +90,7 @@ async def _check_set(
     if agent and status:
         findings += [
             Finding(
-                fault_id(files.name, each.kind),
+                attack_id(files.name) if each.kind == FilesProblemKind.ENCRYPTED else fault_id(files.name, each.kind),
                 Severity.WARNING,
                 f"the agent on {agent.host} reported: {each.cause}",
                 each.remedy,

@@ -24,6 +24,7 @@ from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.reports.check_results import ERASED, OVERDUE, Check, Results, reported, updated
 from threefold.protect.reports.leader_beacon import LeaderStatus, read_leader, sequence
 from threefold.protect.reports.survival import Kept
+from threefold.protect.reports.suspected_attack import SUSPECTED_ATTACK
 from threefold.protect.reports.wake_up import CHECK_SESSION
 
 _LEADER_S: Final = 7.0  # until the leader has seen the request, run its checks, and written a beacon
@@ -70,6 +71,8 @@ async def run_all(parts: Components, features: HealthFeatures) -> list[Checked]:
 def verdict(checked: Sequence[Checked]) -> str:
     """Say what the failed checks mean. One failed store says nothing of the protection, which needs only two."""
     failed = [each for each in checked if each.finding.severity is Severity.CRITICAL and not each.accepted]
+    if any(each.finding.kind == SUSPECTED_ATTACK for each in failed):
+        return "an attack is suspected"
     stores = {store_named_in(each.finding.subject) for each in failed}
     if len(stores) == 1 and all(stores):
         return "not all stores are in order"
