@@ -30,7 +30,7 @@ jobs:
         with:
           fetch-depth: 0 # the tests of upgrades run released commits, and the history decides whose turn it is
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           init-shell: none
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && .ci/install && make compile
