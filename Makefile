@@ -16,8 +16,9 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv compile demo test test-bundled test-all test-plan test-slow containers scenarios durations lint format \
-  soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni docs reference screenshots release package audit lock clean
+.PHONY: help venv compile demo test test-bundled minimal-debian test-all test-plan test-slow containers scenarios \
+  durations lint format soak soak-scenarios simulation chaos histories lives weather torture bench coverage patroni \
+  docs reference screenshots release package audit lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## /\1 /p' Makefile | while read -r target text; do \
@@ -62,6 +63,9 @@ test-bundled:  ## like test, with the release of Python that the package brings;
 	@release=$$($(PYTHON) -c 'from tools.package.stages import PYTHON; print(PYTHON)') && folder=$(CURDIR)/build/python$$release && \
 	  { [ -d $$folder ] || micromamba create --yes --quiet --prefix $$folder -c conda-forge python=$$release; } && \
 	  $(MAKE) --no-print-directory test PYTHON=$$folder/bin/python3 VENV=$$folder-venv
+
+minimal-debian: $(STAMP)  ## run demo and test on a new Debian with only make and Python, as root; ARGS=demo runs one
+	@$(BIN)/python -m tools.suite.minimal_debian $(or $(ARGS),demo test)
 
 test-all: compile patroni  ## run every test, as root, as a release needs; it resumes; PART=3 runs one, ARGS=--list shows them
 	@$(BIN)/python -m tools.suite all $(if $(PART),--part $(PART)) $(ARGS)

@@ -13,7 +13,6 @@ import pytest
 
 from tests.support.plain_output import unwrapped
 from tests.support.ports import free_port
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from threefold.cli.init.after_attack_dialog import _renewed_keys
 from threefold.cli.init.options import InitOptions
@@ -32,11 +31,8 @@ NAMES = ("S1", "S2", "S4")  # S3 was replaced once
 
 @pytest.fixture
 def server() -> Iterator[SftpServer]:
-    try:
-        with openssh() as running:
-            yield running
-    except Missing as missing:
-        pytest.skip(str(missing))
+    with openssh() as running:
+        yield running
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@ import pytest
 from packaging.version import Version
 
 from tests.support import ROOT
+from tests.support.storage.sftp_servers import system_program
 from threefold.kernel.version import RELEASE, is_newer, is_same
 
 MODULE = "src/threefold/kernel/version.py"
@@ -22,7 +23,7 @@ NOON = "2027-01-02T12:00:00Z"
 def git(folder: Path, *arguments: str, at: str = NOON) -> str:
     person = ["-c", "user.name=test", "-c", "user.email=test@localhost"]
     env = {**os.environ, "GIT_CONFIG_GLOBAL": os.devnull, "GIT_COMMITTER_DATE": at}
-    return subprocess.check_output(["git", *person, *arguments], cwd=folder, env=env, text=True).strip()
+    return subprocess.check_output([system_program("git"), *person, *arguments], cwd=folder, env=env, text=True).strip()
 
 
 def version_in(folder: Path) -> str:

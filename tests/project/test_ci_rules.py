@@ -69,6 +69,13 @@ def test_an_earlier_slow_test_gets_new_servers_after_a_later_one(tmp_path: Path,
     assert run_ci(tmp_path, tests, "--only=list")[:2] == (True, runs)
 
 
+def test_a_missing_program_skips_and_only_the_minimal_debian_accepts_that(tmp_path: Path) -> None:
+    tests = "from tests.support.storage.products import Missing\ndef test_it(): raise Missing('x is not installed')\n"
+    assert run_ci(tmp_path, tests, "--any-skips")[0]
+    passed, _, output = run_ci(tmp_path, tests)
+    assert (passed, "skipped: x is not installed" in output) == (False, True)
+
+
 def test_only_the_test_that_timed_out_is_repeated(tmp_path: Path) -> None:
     others = (
         "def test_fine(): fails(None, 'f', 0)\n"

@@ -6,7 +6,7 @@ import subprocess
 import time
 from collections.abc import Sequence
 from pathlib import Path
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -34,6 +34,7 @@ from tools.suite.record import Record, read_durations
 
 from tests.project.invariants.deliberate_faults import FAULTS
 from tests.support import ROOT
+from tests.support.storage.sftp_servers import system_program
 
 TEN = list(range(1, 11))
 FOLDERS = st.sampled_from(["cli", "protect/guard", "features/undo", "service", "system/containers", "system/life"])
@@ -127,7 +128,7 @@ def test_the_assumed_base_precedes_the_whole_push(pushes) -> None:
 def test_git_gives_the_turn_and_the_changes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def git(*arguments: str) -> None:
         identity = ["-c", "user.name=Test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false"]
-        subprocess.run(["git", *identity, *arguments], cwd=tmp_path, check=True, capture_output=True)
+        subprocess.run([system_program("git"), *identity, *arguments], cwd=tmp_path, check=True, capture_output=True)
 
     monkeypatch.setattr(checkout, "ROOT", tmp_path)
     git("init")
@@ -270,10 +271,10 @@ class Machine:
     def run_all(self, code: str = "first", *, keep: bool = False) -> bool:
         return runs.run_all(self.suite(code), range(len(PARTS)), keep=keep)
 
-    def run_ci(self, part: int, changed_lines=EVERYWHERE, at: int = 0) -> bool:
+    def run_ci(self, part: int, changed_lines=EVERYWHERE, at: int = 0, on_debian=MappingProxyType({})) -> bool:
         self.now = ci.SETUP_S * self.factors[QUICK]
         plan = ci.make_plan(PARTS, [Commit("head", at, NAMING.format(part))], None, changed_lines)
-        return ci.run_ci(self.suite(), plan, 0)
+        return ci.run_ci(self.suite(), plan, 0, on_debian)
 
 
 @pytest.fixture
@@ -327,6 +328,22 @@ def test_a_failure_ends_the_run_also_if_the_test_has_passed_before(machine: Mach
     assert capsys.readouterr().out.endswith('git commit --allow-empty -m "ci: run part 1"\n')
 
 
+def test_a_failure_on_the_minimal_debian_ends_the_run(machine: Machine, capsys) -> None:
+    assert not machine.run_ci(1, on_debian=None)
+    assert (machine.ran, "hint: make minimal-debian" in capsys.readouterr().out) == ([], True)
+
+
+def test_this_machine_runs_each_file_with_a_test_that_has_not_passed_on_the_minimal_debian(machine: Machine) -> None:
+    names = ["b.py::passes", "c.py::passes", "c.py::skips", "d.py::invariant", "postgres/wal/e.py::passes"]
+    first = [Case(f"tests/{name}", QUICK, 1) for name in names]
+    left = ci._left_by_debian(first, [case.name for case in first if case.name.endswith("passes")])
+    assert left == first[1:]
+
+    assert machine.run_ci(1, {}, on_debian=dict.fromkeys(NAMES_OF[0], 1.0))
+    assert sorted(machine.ran) == sorted(NAMES_OF[1])
+    assert set(NAMES_OF[0]) <= machine.suite().record.passed().keys()
+
+
 def test_all_tests_continue_with_what_has_not_passed_with_this_code(machine: Machine, capsys) -> None:
     every = sorted(name for names in NAMES_OF for name in names)
     machine.failing = {NAMES_OF[1][0]}
@@ -370,4 +387,4 @@ def test_all_tests_continue_after_a_ci_run_and_keep_their_results_in_the_next(ma
 
 
 def test_a_command_that_overruns_is_killed() -> None:
-    assert not checkout._succeeds(["tail", "-f", "/dev/null"], 0)
+    assert not checkout.succeeds(["tail", "-f", "/dev/null"], 0)

@@ -1,7 +1,8 @@
 """The rules of ``--ci``, which .ci/run passes: a run cannot pass by repeating a loss, or by skipping its tests.
 
 A skip fails, unless its reason is in `_NOT_INSTALLABLE`. With ``--no-skips``, which `make test-all` adds, those fail
-too. The failed tests are written to the file of ``--repeatable`` only if each of them failed by `TimedOut` alone.
+too. With ``--any-skips`` none does: CI runs the tests that a minimal Debian has skipped again, on its own machine. The
+failed tests are written to the file of ``--repeatable`` only if each of them failed by `TimedOut` alone.
 """
 
 from __future__ import annotations
@@ -38,6 +39,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--ci", action="store_true", help="fail a test that is skipped for a missing program")
     parser.addoption("--repeatable", type=Path, metavar="FILE", help="list the failed tests if all only timed out")
     parser.addoption("--no-skips", action="store_true", help="with --ci: fail every test that is skipped")
+    parser.addoption("--any-skips", action="store_true", help="with --ci: fail no test that is skipped")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -72,7 +74,8 @@ class _Rules:
         return report
 
     def _judge_skip(self, report: pytest.CollectReport | pytest.TestReport) -> None:
-        if self._config.getoption("ci") and report.skipped and not hasattr(report, "wasxfail"):
+        is_strict = self._config.getoption("ci") and not self._config.getoption("any_skips")
+        if is_strict and report.skipped and not hasattr(report, "wasxfail"):
             reason = report.longrepr[2].removeprefix("Skipped: ")
             if self._config.getoption("no_skips"):
                 hint = "this run accepts no skip; CONTRIBUTING.md says what the machine needs"

@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from concurrent.futures import ThreadPoolExecutor
 
-from tools.suite import checkout, ci, runs
+from tools.suite import checkout, ci, minimal_debian, runs
 from tools.suite.history import assumed_base
 from tools.suite.parts import STARTS
 from tools.suite.record import Record, read_durations, rounded, write_durations
@@ -28,6 +29,19 @@ def _arguments() -> argparse.Namespace:
     run.add_argument("--began", type=float, required=True, help="when the run began, in seconds since 1970")
     commands.add_parser("durations", help="update tests/durations.tsv from the tests that have passed")
     return parser.parse_args()
+
+
+def _suite() -> runs.Suite:
+    return runs.Suite(checkout.parts(), Record(checkout.ROOT / "build/passed", checkout.state_of_code()))
+
+
+def _ci(began: float) -> bool:
+    """Collects the tests while the minimal Debian is made, because each uses only one core."""
+    with ThreadPoolExecutor() as pool:
+        collecting = pool.submit(_suite)
+        on_debian = minimal_debian.run_quickest(began + ci.STOP_S)
+    suite = collecting.result()
+    return ci.run_ci(suite, _plan(suite), began, on_debian)
 
 
 def _plan(suite: runs.Suite) -> ci.Plan:
@@ -66,11 +80,11 @@ def _update_durations(suite: runs.Suite) -> bool:
 def main() -> bool:
     given = _arguments()
     print("collecting the tests (up to a minute)", flush=True)
-    suite = runs.Suite(checkout.parts(), Record(checkout.ROOT / "build/passed", checkout.state_of_code()))
+    if given.command == "ci":
+        return _ci(given.began)
+    suite = _suite()
     if given.command == "all":
         return _all(suite, given)
-    if given.command == "ci":
-        return ci.run_ci(suite, _plan(suite), given.began)
     if given.command == "plan":
         ci.show_plan(_plan(suite))
         return True

@@ -25,7 +25,7 @@ DURATIONS = ROOT / "tests/durations.tsv"
 # Every run also checks the table of the invariants, and that ten runs have room for all tests.
 _ALWAYS_IF_QUICK = "tests/project/invariants/test_guards.py"
 _ALWAYS = "tests/project/test_suite.py::test_ten_runs_have_room_for_all_tests_of_this_checkout"
-_KILL_AFTER_S = 3 * 60  # the time that stopped tests have for their reports
+KILL_AFTER_S = 3 * 60  # the time that stopped tests have for their reports
 
 
 def _git(*arguments: str) -> str:
@@ -54,6 +54,12 @@ def changed_lines(base: str) -> dict[str, int]:
     """Returns how many lines of each file were added or removed since a commit. A binary file counts as one."""
     rows = (row.split("\t", 2) for row in _git("diff", "--numstat", "--no-renames", "-z", base).split("\0") if row)
     return {path: 1 if added == "-" else int(added) + int(removed) for added, removed, path in rows}
+
+
+def files() -> list[str]:
+    """Returns the files that git does not ignore, also new ones."""
+    names = _git("ls-files", "-z", "--cached", "--others", "--exclude-standard").split("\0")
+    return [name for name in names if name and os.path.lexists(ROOT / name)]
 
 
 def state_of_code() -> str:
@@ -89,7 +95,7 @@ def parts() -> list[list[Case]]:
     return divide(marks, read_durations(DURATIONS), [_ALWAYS, *table_tests, *(fault.test for fault in FAULTS)])
 
 
-def _succeeds(command: Sequence[str], kill_at: float = math.inf) -> bool:
+def succeeds(command: Sequence[str], kill_at: float = math.inf) -> bool:
     """Runs a command. At ``kill_at``, in seconds since 1970, it kills the command with all its processes."""
     with subprocess.Popen(command, cwd=ROOT) as process:
         try:
@@ -109,9 +115,9 @@ def _succeeds(command: Sequence[str], kill_at: float = math.inf) -> bool:
 def prepare(cases: Sequence[Case], stop_at: float = math.inf) -> bool:
     """Installs the packages that these tests need, and builds their images. apt is never interrupted."""
     if not needs_images(cases):
-        return _succeeds([".ci/install"])
+        return succeeds([".ci/install"])
     build = [sys.executable, "-m", "tests.support.containers.images"]
-    return _succeeds([".ci/install", "containers"]) and _succeeds(build, stop_at)
+    return succeeds([".ci/install", "containers"]) and succeeds(build, stop_at)
 
 
 def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str, stop_at: float) -> bool:
@@ -120,4 +126,4 @@ def run_tests(kind: Kind, lines: Sequence[str], record: Path, *options: str, sto
         file.write("".join(f"{line}\n" for line in lines))
         file.flush()
         selection = [f"--only={file.name}", f"--record={record.relative_to(ROOT)}", f"--stop-at={stop_at:.0f}"]
-        return _succeeds([".ci/tests", kind.target, *selection, *options], stop_at + _KILL_AFTER_S)
+        return succeeds([".ci/tests", kind.target, *selection, *options], stop_at + KILL_AFTER_S)

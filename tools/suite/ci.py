@@ -1,13 +1,14 @@
 """Plans and runs CI: part 0, then tests of the changed areas, then the part whose turn it is.
 
-The turn's time is reserved. The changed areas get what it leaves of `PLANNED_S`.
+The turn's time is reserved. The changed areas get what it leaves of `PLANNED_S`. Of part 0, `make test` runs on a
+minimal Debian. This machine runs what has not passed there.
 """
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 from textwrap import fill
 
@@ -28,9 +29,11 @@ from tools.suite.parts import (
 from tools.suite.runs import Suite, run
 
 SETUP_S = 5 * 60  # the environments, the packages, lint, the manual and collecting the tests
+DEBIAN_S = 2 * 60  # making the minimal Debian, and the files of tests that run both there and here
 PLANNED_S = 55 * 60
 LIMIT_S = 59 * 60  # no test starts that is expected to end later
-_STOP_S = 80 * 60  # a test that still runs then fails
+STOP_S = 80 * 60  # a test that still runs then fails
+_OF_COMPILED_CODE = "tests/postgres/wal"  # the minimal Debian has no compiler
 
 
 @dataclass(frozen=True)
@@ -88,7 +91,7 @@ def _naming(part: int) -> str:
 
 def spare_s(first: Sequence[Case], turn: Sequence[Case], limit_s: float) -> float:
     """Returns how much of ``limit_s`` a run with these parts leaves, on a machine as fast as the recorded durations."""
-    return limit_s - SETUP_S - seconds_of(first) - seconds_of(turn)
+    return limit_s - SETUP_S - DEBIAN_S - seconds_of(first) - seconds_of(turn)
 
 
 def show_plan(plan: Plan) -> None:
@@ -96,6 +99,7 @@ def show_plan(plan: Plan) -> None:
     changed = fitting(plan.changed, spare_s(plan.first, plan.turn, PLANNED_S))
     steps = {
         "installing, lint and the manual": SETUP_S,
+        "making a minimal Debian for `make test`, and what it skips": DEBIAN_S,
         f"part 0: {len(plan.first)} tests of `make test` and the invariants": seconds_of(plan.first),
         f"changed areas: {len(changed)} of their {len(plan.changed)} further tests": seconds_of(changed),
         f"part {plan.part}: {len(plan.turn)} tests": seconds_of(plan.turn),
@@ -109,11 +113,25 @@ def show_plan(plan: Plan) -> None:
     print(*plan.notes, sep="\n", flush=True)
 
 
-def run_ci(suite: Suite, plan: Plan, began: float) -> bool:
-    """Runs a plan, and stops at a failure. ``began`` is when the run began, in seconds since 1970."""
+def _left_by_debian(first: Sequence[Case], passed: Collection[str]) -> list[Case]:
+    """Returns the tests of part 0 for this machine. A file stays whole, because a test may continue an earlier one."""
+    files = {file_of(case.name) for case in first if case.name not in passed}
+    return [case for case in first if file_of(case.name) in files or folder_of(case.name) == _OF_COMPILED_CODE]
+
+
+def run_ci(suite: Suite, plan: Plan, began: float, on_debian: Mapping[str, float] | None) -> bool:
+    """Runs a plan, and stops at a failure. ``began`` is when the run began, in seconds since 1970.
+
+    ``on_debian`` has the seconds of the tests that have passed on the minimal Debian, or is None after a failure there.
+    """
+    suite.record.forget(case.name for case in plan.first)
+    if on_debian is None:
+        print("\nerror: `make test` has failed on a minimal Debian\nhint: make minimal-debian ARGS=test")
+        return _failed(plan)
+    suite.record.add(on_debian)
     show_plan(plan)
-    stop_at = began + _STOP_S
-    if not run(suite, "part 0", plan.first, stop_at=stop_at):
+    stop_at = began + STOP_S
+    if not run(suite, "part 0", _left_by_debian(plan.first, on_debian), stop_at=stop_at):
         return _failed(plan)
     factor = slowness(plan.first, suite.record.passed(also_with_other_code=True))
     print(f"\npart 0 ended after {(time.time() - began) / 60:.0f} minutes; times are now estimated {factor:.2f}-fold")

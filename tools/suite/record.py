@@ -38,6 +38,9 @@ class Record:
             return read_durations(self.file)
         return {test: seconds for passed in self.by_code().values() for test, seconds in passed.items()}
 
+    def add(self, passed: Mapping[str, float]) -> None:
+        write_durations(self.file, {**self.passed(), **passed})
+
     def forget(self, tests: Iterable[str]) -> None:
         """Removes the results of tests that are about to run, so that an earlier pass cannot hide a failure."""
         unwanted = set(tests)

@@ -23,7 +23,6 @@ from tests.support.processes import Process
 from tests.support.service.manager import UnitRunner
 from tests.support.sites.lost_site import Machine, machine
 from tests.support.sites.uploads import Uploads
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import until
 from threefold.health.checks import conditional_create
@@ -112,10 +111,7 @@ async def site(place: Path) -> AsyncIterator[Site]:
 @pytest.fixture
 def nas() -> Iterator[SftpServer]:
     with ExitStack() as stack:
-        try:
-            server = stack.enter_context(openssh())
-        except Missing as missing:
-            pytest.skip(str(missing))
+        server = stack.enter_context(openssh())
         yield server
 
 

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.sites.protect_process import site
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
 from threefold.health.checks.attack import check_keeping
 from threefold.health.checks.context import Context
@@ -33,10 +32,7 @@ STANDING = "S1 and S2 keep what this site's keys delete, for 14 days. After an a
 
 async def test_two_servers_that_keep_are_enough_and_a_store_that_has_stopped_is_a_warning() -> None:
     with ExitStack() as stack:
-        try:
-            servers = {name: stack.enter_context(openssh(keeps=True)) for name in ("S1", "S2")}
-        except Missing as missing:
-            pytest.skip(str(missing))
+        servers = {name: stack.enter_context(openssh(keeps=True)) for name in ("S1", "S2")}
         async with site(start=False) as env:
             for name, server in servers.items():
                 server.marked("crm")

@@ -136,10 +136,11 @@ def test_systemd_accepts_the_unit_of_a_folder_with_special_characters(tmp_path: 
     folder, sockets = Path("/srv/a b%c$d'e"), [SocketFolder(Path("/run/my $pg"), 0o2775, 5, 6)]
     text = DatabaseUnit("shop", Path("/bin/true"), folder, "nobody", socket_folders=sockets).text()
     assert variables_of(text)["PGDATA"] == str(folder)
-    if shutil.which("systemd-analyze"):
-        (file := tmp_path / "postgresql-shop.service").write_text(text.replace("User=nobody", "User=root"))
-        done = subprocess.run(["systemd-analyze", "verify", file], capture_output=True, text=True, check=False)
-        assert (done.returncode, done.stderr) == (0, "")
+    if not shutil.which("systemd-analyze"):
+        pytest.skip("needs systemd-analyze")
+    (file := tmp_path / "postgresql-shop.service").write_text(text.replace("User=nobody", "User=root"))
+    done = subprocess.run(["systemd-analyze", "verify", file], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")
 
 
 def test_links_hide_no_parent_folder(tmp_path: Path) -> None:

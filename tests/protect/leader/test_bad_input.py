@@ -11,7 +11,6 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder, small_disk
 from tests.support.sites.protect_process import MASTER, NAMES, PASSPHRASE, Site, commit_clients, site, until
-from tests.support.storage.products import Missing
 from tests.support.storage.store_servers import rclone
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Passphrase, wrap
@@ -66,16 +65,13 @@ async def _wrong_secret(env: Site) -> None:
 async def test_protect_refuses_a_store_without_conditional_create() -> None:
     """This store lets two writers create the same object."""
     async with site() as env:
-        try:
-            with rclone() as server:
-                store = f'url = "s3://crm-dr/threefold"\nendpoint = "{server.config.endpoint}"'
-                config = env.configure(to="unconditional.toml", stores={"S2": store})
-                keys = {"S2_KEY": server.config.access_key_id, "S2_SECRET": server.config.secret_access_key}
-                refused = await asyncio.gather(
-                    env.refused("protect", env=keys, config=config), env.refused("check", env=keys, config=config)
-                )
-        except Missing as missing:
-            pytest.skip(str(missing))
+        with rclone() as server:
+            store = f'url = "s3://crm-dr/threefold"\nendpoint = "{server.config.endpoint}"'
+            config = env.configure(to="unconditional.toml", stores={"S2": store})
+            keys = {"S2_KEY": server.config.access_key_id, "S2_SECRET": server.config.secret_access_key}
+            refused = await asyncio.gather(
+                env.refused("protect", env=keys, config=config), env.refused("check", env=keys, config=config)
+            )
         assert [error["exit_code"] for error in refused] == [3, 3]
         assert "S2 may not vote" in refused[0]["error"]
         assert "store S2" in refused[1]["error"]

@@ -11,7 +11,6 @@ from contextlib import ExitStack
 import pytest
 
 from tests.support.sites.protect_process import Site, commit_clients, site, until
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
 from threefold.protect.reports.leader_beacon import read_leader, sequence
 from threefold.storage.quorum.object_keys import FORMAT
@@ -67,10 +66,7 @@ class Rented:
 @pytest.fixture
 async def rented() -> AsyncIterator[Rented]:
     with ExitStack() as stack:
-        try:
-            sftp = {name: stack.enter_context(openssh()) for name in ("S1", "S2")}
-        except Missing as missing:
-            pytest.skip(str(missing))
+        sftp = {name: stack.enter_context(openssh()) for name in ("S1", "S2")}
         async with site(start=False) as env:
             for name, server in sftp.items():
                 server.marked("crm")

@@ -16,7 +16,6 @@ import pytest
 
 from tests.support.sites.protect_process import Process, Site, Storage, commit_clients, site
 from tests.support.storage import seaweedfs as weed
-from tests.support.storage.products import Missing
 from tests.support.storage.seaweedfs import SeaweedFS
 from tests.support.storage.store_servers import ACCOUNT, ACCOUNT_KEY, Azurite
 from tests.support.waiting import Polls
@@ -32,13 +31,10 @@ async def three_products() -> AsyncIterator[Site]:
         s1, s2 = env.home / "seaweedfs", env.home / "azurite"
         s1.mkdir()
         s2.mkdir()
-        try:
-            seaweedfs, azurite = SeaweedFS(s1), Azurite(s2)
-            env.stores["S1"], env.stores["S2"] = cast("Storage", seaweedfs), cast("Storage", azurite)
-            for store in env.stores.values():
-                store.start()
-        except Missing as why:
-            pytest.skip(str(why))
+        seaweedfs, azurite = SeaweedFS(s1), Azurite(s2)
+        env.stores["S1"], env.stores["S2"] = cast("Storage", seaweedfs), cast("Storage", azurite)
+        for store in env.stores.values():
+            store.start()
         await env.stores["S3"].ready()
         env.secrets |= {
             "S1_KEY": weed.KEY,

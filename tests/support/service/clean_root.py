@@ -49,14 +49,19 @@ class CleanRoot:
         namespaces = ["--mount", "--propagation=private", "--pid", "--ipc", "--kill-child"]
         return ["unshare", *namespaces, "sh", "-c", " && ".join(map(shlex.join, steps))]
 
-    def run(self, script: str, **environment: str) -> str:
-        """Run a script as root, with this machine's settings for downloads. Returns its output."""
+    def download_settings(self) -> dict[str, str]:
+        """Returns the variables with which a command inside downloads as this machine does."""
         outside = system_environment()
-        passed = {name: value for name, value in outside.items() if name.lower().endswith(("_proxy", "pip_index_url"))}
+        wanted = ("_proxy", "pip_index_url", "pip_default_timeout")
+        passed = {name: value for name, value in outside.items() if name.lower().endswith(wanted)}
         if "PIP_CERT" in outside:
             shutil.copy(outside["PIP_CERT"], self / "/tmp/pip.pem")
             passed["PIP_CERT"] = "/tmp/pip.pem"
-        command = self.command(["sh", "-ec", script], passed | environment)
+        return passed
+
+    def run(self, script: str, **environment: str) -> str:
+        """Run a script as root, with this machine's settings for downloads. Returns its output."""
+        command = self.command(["sh", "-ec", script], self.download_settings() | environment)
         done = subprocess.run(command, input="", capture_output=True, text=True, timeout=1800, check=False)
         assert done.returncode == 0, f"{script}\n{done.stdout[-2000:]}\n{done.stderr[-2000:]}"
         return done.stdout

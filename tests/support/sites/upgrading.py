@@ -13,6 +13,7 @@ import pytest
 from tests.support import ROOT
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, Cluster, binaries, folder
 from tests.support.sites.protect_process import SYNC, Process, Site, Storage, until
+from tests.support.storage.sftp_servers import system_program
 from threefold.postgres.server.process import Server
 from threefold.storage.server.access_key_file import ENV_KEY, ENV_SECRET
 
@@ -23,7 +24,7 @@ _MAIN = "from threefold.cli.main import run; run()"
 
 def earlier_build(commit: str, into: Path) -> Path:
     """Exports the sources of a commit, and returns the folder for PYTHONPATH."""
-    command = ["git", "-c", "safe.directory=*", "archive", commit, "src"]
+    command = [system_program("git"), "-c", "safe.directory=*", "archive", commit, "src"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
         pytest.skip(f"this checkout lacks commit {commit}")

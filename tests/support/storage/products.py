@@ -17,6 +17,8 @@ from collections.abc import Callable, Collection
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from tests.support.certificates import system_environment
 
 AZURITE = "3.37.0"  # npm
@@ -28,8 +30,8 @@ _installers: set[subprocess.Popen[bytes]] = set()
 _threads: list[threading.Thread] = []
 
 
-class Missing(Exception):
-    """This machine cannot run the server. The message has the reason."""
+# This machine cannot run a server or a program. Raising it skips the test, with the message as the reason.
+Missing = pytest.skip.Exception
 
 
 def azurite() -> Path:

@@ -14,7 +14,6 @@ from tests.support.line import missing_requirement, office_line
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
 from tests.support.sites.lost_site import PASSPHRASE, keys_by_position, machine, sheet_commands, store_options
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
 from threefold.postgres.server.process import Server
 from threefold.settings.sections.sections import load
@@ -31,10 +30,7 @@ async def test_the_commands_succeed_under_the_limit(action, story, place: Path, 
     if reason := missing_requirement():
         pytest.skip(reason)
     with ExitStack() as stack:
-        try:
-            servers = [stack.enter_context(openssh()) for _ in range(2)]
-        except Missing as missing:
-            pytest.skip(str(missing))
+        servers = [stack.enter_context(openssh()) for _ in range(2)]
         line = stack.enter_context(office_line())
         for server in servers:
             line.limit(server.port, action)

@@ -22,7 +22,6 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster, small_disk
 from tests.support.service.manager import UnitRunner
 from tests.support.sites.lost_site import PASSPHRASE, Machine, keys_by_position, machine, sheet_commands, store_options
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.waiting import HANG_S, Polls, until
 from threefold.host.systemd import install
@@ -77,11 +76,8 @@ def nas_keeps() -> bool:
 @pytest.fixture
 async def office(place: Path, nas_keeps: bool) -> AsyncIterator[Office]:
     with ExitStack() as servers:
-        try:
-            nas = servers.enter_context(openssh(keeps=nas_keeps))
-            box = servers.enter_context(openssh(chroot=True, password=True))
-        except Missing as missing:
-            pytest.skip(str(missing))
+        nas = servers.enter_context(openssh(keeps=nas_keeps))
+        box = servers.enter_context(openssh(chroot=True, password=True))
         async with (
             cluster(18, settings={"fsync": "on"}, all_databases=True) as primary,
             machine(place, stores=1) as here,

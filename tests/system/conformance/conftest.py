@@ -11,7 +11,6 @@ from tests.support.line import Line, missing_requirement, office_line
 from tests.support.storage import products, sftp_servers
 from tests.support.storage import seaweedfs as weed
 from tests.support.storage import store_servers as servers
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer
 from tests.support.storage.store_servers import Server
 
@@ -42,11 +41,8 @@ def pytest_unconfigure() -> None:
 
 
 def _session(start: Callable[[], AbstractContextManager[T]]) -> Iterator[T]:
-    try:
-        with start() as server:
-            yield server
-    except Missing as why:
-        pytest.skip(str(why))
+    with start() as server:
+        yield server
 
 
 @pytest.fixture(scope="session")

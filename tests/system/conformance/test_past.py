@@ -12,7 +12,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import openssh
 from tests.support.storage.store_servers import KeepingMinio, keeping_minio, minio, tutorial_bucket
 from tests.support.storage.versioned_bucket import versioned_bucket
@@ -30,10 +29,7 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(params=["rented server", "bucket"])
 def keeping(request) -> Iterator[StoreConfig]:
     with ExitStack() as servers:
-        try:
-            yield servers.enter_context(keeping_minio() if request.param == "bucket" else openssh(keeps=True)).config
-        except Missing as missing:
-            pytest.skip(str(missing))
+        yield servers.enter_context(keeping_minio() if request.param == "bucket" else openssh(keeps=True)).config
 
 
 async def quiet_moment():
@@ -91,11 +87,8 @@ async def test_a_time_that_the_store_no_longer_has_is_unknown(keeping):
 
 @pytest.fixture
 def bucket() -> Iterator[KeepingMinio]:
-    try:
-        with keeping_minio() as server:
-            yield server
-    except Missing as missing:
-        pytest.skip(str(missing))
+    with keeping_minio() as server:
+        yield server
 
 
 async def test_the_view_of_a_bucket_enters_no_folder_that_an_attacker_has_nested(bucket, monkeypatch):

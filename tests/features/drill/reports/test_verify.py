@@ -199,8 +199,9 @@ async def test_an_auditor_follows_a_change_of_the_master_key(stores, tmp_path: P
     done = auditor.verify()
     assert (done.code, "the key has changed" in done.stderr, "comes with the reports" in done.stderr) == (0, True, True)
     assert machine.drill("verify").code == 0
-    if shutil.which("openssl") and shutil.which("jq"):
-        assert _documented("endorsement", auditor.reports[1]).returncode == 0
+    if not (shutil.which("openssl") and shutil.which("jq")):
+        pytest.skip("needs openssl and jq")
+    assert _documented("endorsement", auditor.reports[1]).returncode == 0
 
     auditor.key = tmp_path / "new.pem"
     assert machine.drill("public-key", "--output", auditor.key).code == 0

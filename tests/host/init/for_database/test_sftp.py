@@ -11,7 +11,6 @@ from urllib.parse import unquote
 import asyncssh
 import pytest
 
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from threefold.host.init.create import write_secret
 from threefold.host.init.dialogue import Dialogue
@@ -53,11 +52,8 @@ class Typing(Dialogue):
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[SftpServer]:
-    try:
-        with openssh() as running:
-            yield running
-    except Missing as missing:
-        pytest.skip(str(missing))
+    with openssh() as running:
+        yield running
 
 
 @pytest.fixture(autouse=True)
@@ -250,30 +246,27 @@ async def test_one_folder_under_two_addresses_gets_no_log(server: SftpServer, tm
 @pytest.mark.parametrize("path", ["/dr", "/closed/my%20dr"])
 async def test_a_refused_absolute_path_suggests_a_relative_one_that_works(path: str, tmp_path: Path) -> None:
     """As on a storage box, the user can write only in the folder in which its session begins."""
-    try:
-        with openssh(password=True) as box:
-            (box.home / "closed").mkdir(0o700)
-            absolute = path.replace("/closed", f"{box.home}/closed")
-            write_secret(tmp_path / "password", box.password)
-            login = {"host_key": box.host_key, "password": "file:password"}
+    with openssh(password=True) as box:
+        (box.home / "closed").mkdir(0o700)
+        absolute = path.replace("/closed", f"{box.home}/closed")
+        write_secret(tmp_path / "password", box.password)
+        login = {"host_key": box.host_key, "password": "file:password"}
 
-            def settings_with(url: str) -> Settings:
-                stores = [{"name": name, "url": f"{box.url}/{name}"} | login for name in ("S1", "S2", "S3")]
-                stores[0]["url"] = given_stores([f"{url}?host_key={box.host_key.split()[1]}"], Dialogue())[0].store.url
-                tables = {"system": {"name": "shop", "dsn": ""}, "keys": {"master": "file:master"}, "store": stores}
-                (tmp_path / "threefold.toml").write_text(to_text(tables))
-                return load(tmp_path / "threefold.toml")
+        def settings_with(url: str) -> Settings:
+            stores = [{"name": name, "url": f"{box.url}/{name}"} | login for name in ("S1", "S2", "S3")]
+            stores[0]["url"] = given_stores([f"{url}?host_key={box.host_key.split()[1]}"], Dialogue())[0].store.url
+            tables = {"system": {"name": "shop", "dsn": ""}, "keys": {"master": "file:master"}, "store": stores}
+            (tmp_path / "threefold.toml").write_text(to_text(tables))
+            return load(tmp_path / "threefold.toml")
 
-            settings = settings_with(f"sftp://{box.user}@127.0.0.1:{box.port}{absolute}")
-            async with open_stores(settings) as (stores, _, _):
-                (failure,) = (await mark_new_system(settings, stores)).values()
-            suggested = failure.hint.split()[-1]
-            assert suggested == f"sftp://{box.user}@127.0.0.1:{box.port}/~{absolute}"
+        settings = settings_with(f"sftp://{box.user}@127.0.0.1:{box.port}{absolute}")
+        async with open_stores(settings) as (stores, _, _):
+            (failure,) = (await mark_new_system(settings, stores)).values()
+        suggested = failure.hint.split()[-1]
+        assert suggested == f"sftp://{box.user}@127.0.0.1:{box.port}/~{absolute}"
 
-            settings = settings_with(suggested)
-            async with open_stores(settings) as (stores, _, clock):
-                assert await mark_new_system(settings, stores) == {}
-                assert (await probe(stores["S1"], clock)).refusal == ""
-            assert Path(f"{box.folder}{unquote(absolute)}/shop/.threefold/marker").exists()
-    except Missing as missing:
-        pytest.skip(str(missing))
+        settings = settings_with(suggested)
+        async with open_stores(settings) as (stores, _, clock):
+            assert await mark_new_system(settings, stores) == {}
+            assert (await probe(stores["S1"], clock)).refusal == ""
+        assert Path(f"{box.folder}{unquote(absolute)}/shop/.threefold/marker").exists()

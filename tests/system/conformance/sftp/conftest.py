@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage import sftp_servers
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer
 from tests.support.waiting import HANG_S
 from threefold.storage.stores.open_store import StoreConfig, open_store
@@ -21,10 +20,7 @@ def start() -> Iterator[Callable[..., SftpServer]]:
     with ExitStack() as servers:
 
         def start(kind=sftp_servers.openssh, **options) -> SftpServer:
-            try:
-                return servers.enter_context(kind(**options))
-            except Missing as why:
-                pytest.skip(str(why))
+            return servers.enter_context(kind(**options))
 
         yield start
 
