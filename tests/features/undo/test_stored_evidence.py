@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
 
 from tests.support.sites.protect_process import site
-from threefold.features.undo.log.stored_evidence import read_log_evidence
+from threefold.features.undo.log.stored_evidence import last_mass_change, read_log_evidence
+from threefold.features.undo.watcher_beacon import Alert, WatchState, write_state
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.attack.log_evidence import Harm
 
@@ -73,6 +75,12 @@ CASES = {
         RANDOM,
         f"TRUNCATE @; INSERT INTO @ SELECT id, {MD5}, uid, note, token, body FROM @_copy",
         before=["CREATE TEMP TABLE @_copy AS SELECT * FROM @"],
+    ),
+    "sampled": case(
+        RANDOM,
+        f"UPDATE @ SET name = CASE WHEN id > 21000 THEN {MD5} ELSE name END",
+        rows=0,
+        setup="CREATE TABLE @ AS SELECT id, 'Customer ' || id AS name FROM generate_series(1, 30000) id",
     ),
     "in_savepoint": case(RANDOM, f"BEGIN; SAVEPOINT a; UPDATE @ SET name = {MD5}; RELEASE a; COMMIT"),
     "dropped": case(DESTROYED, "DROP TABLE @", before=["VACUUM FULL @"]),
@@ -179,6 +187,7 @@ async def test_the_log_tells_damage_from_ordinary_work(major, compression) -> No
             await link.execute("ANALYZE; SELECT pg_logical_emit_message(true, 'threefold', '')")
             await link.execute("INSERT INTO shop_rows VALUES (6)")
             save = await _value(link, "SELECT timestamp FROM pg_last_committed_xact()")
+        await here.whole(waiting_bytes=0)
         await here.caught_up()
 
         async with here.parts() as parts:
@@ -198,3 +207,26 @@ async def test_the_log_tells_damage_from_ordinary_work(major, compression) -> No
             late = await read_log_evidence(parts, quiet, NoProgress())
             microseconds = (save - datetime(1970, 1, 1, tzinfo=UTC)) // timedelta(microseconds=1)
             assert (list(late.saves), late.changes) == ([microseconds], []), str(late.changes)
+
+            await _check_with_fewer_stores(here, parts, since, evidence)
+
+        if major == 15:
+            here.destroy_primary()
+            await here.recover("--to", (shop.at - timedelta(microseconds=1)).isoformat())
+            assert await here.primary.sql("SELECT count(*) FROM orders", dbname="shop") == [(5,)]
+            assert not await here.primary.sql("SELECT FROM pg_database WHERE datname = 'trial'")
+
+
+async def _check_with_fewer_stores(here, parts, since, evidence) -> None:
+    assert await last_mass_change(parts) is None
+    alert = Alert("1", 1, since.isoformat(), "shop", 1, [], "rows", "", "")
+    assert await write_state(parts.stores, WatchState("", alerts=[alert]), parts.keyring, parts.clock)
+    here.stores["S3"].stop()
+    async with asyncio.timeout(4):  # less than the time limit of a beacon's read
+        assert await last_mass_change(parts) == since
+    here.stores["S3"].kill()
+    assert (await last_mass_change(parts, only="S1"), await last_mass_change(parts, only="S3")) == (since, None)
+    assert await read_log_evidence(parts, since, NoProgress()) == evidence
+    alone = await read_log_evidence(parts, since - timedelta(days=1), NoProgress(), only="S1")
+    assert since - timedelta(minutes=1) < alone.since < since
+    assert alone.changes == evidence.changes
