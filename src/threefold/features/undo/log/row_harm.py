@@ -34,10 +34,10 @@ _SECOND: Final = 10**6  # times are PostgreSQL's, in microseconds since 2000
 _MINUTE: Final = 60 * _SECOND
 _SINCE_1970: Final = 946_684_800 * _SECOND
 _MAX_PAUSE: Final = 10 * _MINUTE  # within a run
-_NEW_FOR: Final = 60 * _MINUTE  # the rows of a scratch table are younger than this, and no snapshot has them
-_MIN_ENCRYPTED: Final = 3
-_MIN_DELETED: Final = 10
-_ROUTINE_FROM: Final = 3  # a table that is emptied so often is a queue
+_HOUR: Final = 60 * _MINUTE
+_MAX_STAY: Final = 48 * _HOUR  # of rows that a daily clean-up deletes
+_MIN_ROWS: Final = 3  # of a run
+_ROUTINE_FROM: Final = 3  # a table that is emptied so often, over more than a day, is a queue
 _PASSING: Final = ("*session*", "*queue*", "*cache*", "tmp_*", "temp_*", "*_tmp", "*_temp", "bus_bus")
 
 
@@ -163,10 +163,17 @@ class HarmTally:
         by_table: defaultdict[_Table, list[_Found]] = defaultdict(list)
         for each in self._found:
             by_table[each.table].append(each)
+        changes = [each for found in by_table.values() for each in _distinct(found) if each.last >= self._since]
+        certain = [each.first for each in changes if each.harm is not Harm.EDITED and not self._is_small(each)]
         by_start: defaultdict[int, list[_Found]] = defaultdict(list)
-        for each in (each for found in by_table.values() for each in _distinct(found) if each.last >= self._since):
-            by_start[each.first].append(each)
+        for each in changes:
+            if not self._is_small(each) or any(abs(at - each.first) <= _MINUTE for at in certain):
+                by_start[each.first].append(each)
         return self._saves, [_change(found) for _, found in sorted(by_start.items())]
+
+    def _is_small(self, found: _Found) -> bool:
+        """Decide whether so few rows were deleted that only other damage at that time tells it from a clean-up."""
+        return found.harm is Harm.DESTROYED and 0 < found.counts.deleted < self._rules.table_rows
 
     def _table(self, database: int, oid: int) -> _Table:
         names = self._names.of(database)
@@ -208,12 +215,12 @@ class HarmTally:
         return table.removal
 
     def _end_encryption(self, table: _Table) -> None:
-        if table.encryption and table.encryption.total >= _MIN_ENCRYPTED:
+        if table.encryption and table.encryption.total >= _MIN_ROWS:
             self._ended.append((table, table.encryption, Harm.RANDOM))
         table.encryption = None
 
     def _end_removal(self, table: _Table) -> None:
-        if table.removal and (table.removal.replaced or table.removal.total >= _MIN_DELETED):
+        if table.removal and (table.removal.replaced or table.removal.total >= _MIN_ROWS):
             self._ended.append((table, table.removal, Harm.DESTROYED))
         table.removal = None
 
@@ -265,12 +272,16 @@ class HarmTally:
                 first = run.start_of_removals()
                 counts = TableCounts(table.name, deleted=0 if run.replaced else run.total, replaced=run.replaced)
                 is_harm = 2 * run.total > size and not self._only_pass(table, run.total, run.times[-1])
+                is_harm = is_harm and (run.replaced or not _turns_over(table, run))
             if is_harm and not self._rules.ignores(table.name):
                 self._found.append(_Found(first, run.times[-1], harm, table, counts))
 
     def _only_pass(self, table: _Table, rows: int, at: int) -> bool:
-        """Decide whether rows that are removed at this time were only passing: by the table's name, or as new ones."""
-        new_from = max(at - _NEW_FOR, self._last_snapshot(at))
+        """Decide whether rows that are removed at this time were only passing: by the table's name, or as new ones.
+
+        The rows of a scratch table are less than an hour old, and no snapshot has them.
+        """
+        new_from = max(at - _HOUR, self._last_snapshot(at))
         new = sum(count for minute, count in table.inserted.items() if new_from <= minute <= at)
         return 2 * new > rows or matches_table(table.name, _PASSING)
 
@@ -287,9 +298,17 @@ def _is_rewritten(file: RelationFile, transaction: CountedTransaction) -> bool:
     return steps is not None and file.number in steps.dropped_relations and file.number in steps.created
 
 
+def _turns_over(table: _Table, run: _Run) -> bool:
+    """Decide whether most of the deleted rows have arrived in the course of the last days, as in a table of events."""
+    minutes = [each for each in table.inserted if 0 <= run.times[0] - each <= _MAX_STAY]
+    is_steady = len(minutes) >= _MIN_ROWS and max(minutes) - min(minutes) > _HOUR
+    return is_steady and 2 * sum(table.inserted[each] for each in minutes) > run.total
+
+
 def _distinct(found: list[_Found]) -> list[_Found]:
     """Return the mass changes of one table, without the single transactions that belong to a harmful run."""
-    is_routine = sum(each.harm is Harm.DESTROYED for each in found) >= _ROUTINE_FROM
+    emptied = sorted(each.first for each in found if each.harm is Harm.DESTROYED)
+    is_routine = len(emptied) >= _ROUTINE_FROM and emptied[-1] - emptied[0] > _MAX_STAY // 2
     runs = [each for each in found if each.harm is Harm.RANDOM or (each.harm is Harm.DESTROYED and not is_routine)]
     edits = [each for each in found if each.harm is Harm.EDITED]
     return runs + [each for each in edits if not any(run.first <= each.first <= run.last for run in runs)]
