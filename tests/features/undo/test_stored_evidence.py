@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import psycopg
 import pytest
 
 from tests.support.sites.protect_process import site
+from tests.support.waiting import forever
+from threefold.features.undo import watcher_beacon
 from threefold.features.undo.log.stored_evidence import last_mass_change, read_log_evidence
 from threefold.features.undo.watcher_beacon import Alert, WatchState, write_state
 from threefold.kernel.output.progress import NoProgress
@@ -221,9 +225,9 @@ async def _check_with_fewer_stores(here, parts, since, evidence) -> None:
     assert await last_mass_change(parts) is None
     alert = Alert("1", 1, since.isoformat(), "shop", 1, [], "rows", "", "")
     assert await write_state(parts.stores, WatchState("", alerts=[alert]), parts.keyring, parts.clock)
-    here.stores["S3"].stop()
-    async with asyncio.timeout(4):  # less than the time limit of a beacon's read
-        assert await last_mass_change(parts) == since
+    silent = replace(parts, stores={**parts.stores, "S3": SimpleNamespace(read=lambda _: forever())})
+    with patch.object(watcher_beacon, "_BEACON", replace(watcher_beacon._BEACON, timeout_s=None)):
+        assert await last_mass_change(silent) == since
     here.stores["S3"].kill()
     assert (await last_mass_change(parts, only="S1"), await last_mass_change(parts, only="S3")) == (since, None)
     assert await read_log_evidence(parts, since, NoProgress()) == evidence

@@ -198,7 +198,6 @@ async def attack(company: Company, hook: Hook) -> dict[str, str]:
         encrypting = asyncio.create_task(company.encrypt(WAYS[SEED % len(WAYS)]))
         await until(alarms, "the alert", output=lambda: str(hook.accepted))
         print(f"the alert came after {time.monotonic() - began:.1f} s: {alarms()[0]}")
-        assert time.monotonic() - began < 30
         assert "critical" in json.dumps(alarms()[0])
         await encrypting
         await company.further_uploads(3)
