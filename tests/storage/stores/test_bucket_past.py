@@ -16,6 +16,7 @@ import pytest
 from tests.support.storage.aws_stand_in import AwsBucket, aws_bucket
 from tests.support.waiting import HANG_S, until
 from threefold.kernel.clock import SystemClock
+from threefold.recover.attack import attack_evidence
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.requests import FanOut, List
 from threefold.storage.stores import bucket_versions, past, time_limits
@@ -139,6 +140,21 @@ async def test_nobody_waits_for_a_bucket_if_two_other_stores_show_the_time(bucke
             assert isinstance(answer, Unknown)
             assert (answer.reason, time_limits.LIMITS.paused_s()) == ("S3 is still listing its versions", paused_s)
             released.set()
+
+
+async def test_a_flood_hides_no_trace_of_an_attack(bucket, monkeypatch):
+    monkeypatch.setattr(attack_evidence, "_TIMEOUT_S", LIMIT_S)
+    bucket.add(PACK, None, YESTERDAY)
+    released = _flood(bucket)
+    for _ in range(30):
+        bucket.add("probe/unhidden", None)
+
+    search = asyncio.create_task(attack_evidence.search_for_traces([bucket.config]))
+    ends_at = CLOCK.monotonic() + 1.5 * LIMIT_S
+    await until(lambda: CLOCK.monotonic() > ends_at or search.done(), "the end of the search's limit")
+    released.set()
+    found = await search
+    assert (found.failed, found.traces.proposed) == ([], YESTERDAY)
 
 
 async def test_the_tutorials_bucket_gets_no_remark(bucket):

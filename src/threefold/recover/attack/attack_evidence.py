@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from operator import itemgetter
@@ -32,7 +32,7 @@ from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
 from threefold.storage.stores.object_version import History, ObjectVersion
 from threefold.storage.stores.open_store import await_turns
-from threefold.storage.stores.time_limits import line_timeout
+from threefold.storage.stores.time_limits import LIMITS, line_timeout
 from threefold.storage.vault.delete_intents import is_intent
 
 if TYPE_CHECKING:
@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 _ERASURES: Final = "documents/erasures/"
 _FOLDERS: Final = ("epochs/", "snapshots/", "packs/", "files/packs/", "files/manifests/", _ERASURES, *ADDITIONS)
-_MAX_BUCKET_KEYS: Final = 10_000  # of one folder; a bucket cannot leave out old versions by their time
+# A bucket cannot leave out old versions by their time, and these folders have a key for each save.
+_MAX_BUCKET_KEYS: Final = {"files/journal/": 10_000, "log/": 10_000}
 _TIMEOUT_S: Final = 60.0
 _FIRST_ANSWER_S: Final = 6.0
 _THIRD_ANSWER_S: Final = 1.0
@@ -81,7 +82,7 @@ class _Source:
         async with aclosing(self.versions.walk(folder, after=after)) as histories:
             async for history in histories:
                 found.append(history)
-                if len(found) == _MAX_BUCKET_KEYS:
+                if len(found) == _MAX_BUCKET_KEYS.get(folder):
                     break
         return found
 
@@ -94,7 +95,7 @@ class _Source:
                 versions.name, (), status.refusals, complete_since=status.complete_since, ahead=status.clock_offset
             )
         since = await versions.complete_since(with_disabled=True)
-        settled = max((each.at for each in await versions.history(LAST_RUN)), default=None)
+        settled = await versions.last_written(LAST_RUN)
         return AttackEvidence(versions.name, (), settled=settled, complete_since=since)
 
     async def with_histories(self, evidence: AttackEvidence) -> AttackEvidence:
@@ -140,8 +141,10 @@ async def search_for_traces(configs: Sequence[StoreConfig]) -> TraceSearch:
     try:
         await await_turns(configs)
         keeping = await _answers((each.first_facts() for each in sources.values()), is_first=True)
-        found = await _answers(sources[each.store].with_histories(each) for each in keeping)
-        entries = await _uncovered_entries({each.store: sources[each.store] for each in found})
+        # Without a third store, a bucket with a flood of delete markers is needed. Each request has its own limit.
+        with LIMITS.paused() if len(keeping) <= QUORUM else nullcontext():
+            found = await _answers(sources[each.store].with_histories(each) for each in keeping)
+            entries = await _uncovered_entries({each.store: sources[each.store] for each in found})
         found = [replace(each, histories=[*each.histories, *entries.get(each.store, ())]) for each in found]
         clocks = wrong_clocks(found)
         found = by_common_clock(found)

@@ -230,6 +230,11 @@ class BucketVersions:
                     return history
         return ()
 
+    async def last_written(self, key: str) -> datetime | None:
+        """Return when a key got its current version, with one request. None if it is absent or deleted."""
+        versions = (await self._page(key, {})).versions(self._root)
+        return next((each.at for each in versions if each.key == key and each.is_current and not each.is_marker), None)
+
     async def complete_since(self, *, with_disabled: bool = False) -> datetime | None:
         """Return the earliest time whose versions the lifecycle rules still keep, or None if they set no limit.
 
