@@ -35,7 +35,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         passed["request"] = request
         raise NotFound("no snapshot")
 
-    async def no_damage(*_: Any) -> None:
+    async def no_damage(*_: Any, **__: Any) -> None:
         return None
 
     monkeypatch.setattr(command, "find_damage", no_damage)

@@ -9,8 +9,8 @@ from tests.support.plain_output import unwrapped
 from threefold.cli.recover import good_state
 from threefold.cli.recover.options import RecoverOptions
 from threefold.kernel.file_versions import FileVersions
-from threefold.recover.attack.log_evidence import Harm, LogEvidence, RowChange
-from threefold.recover.attack.proposal import Damage, periods, propose
+from threefold.recover.attack.log_evidence import Harm, LogEvidence, RowDamage
+from threefold.recover.attack.proposal import AttackDamage, periods, propose
 from threefold.recover.damage.file_damage import ChangedFile, FileDamage
 from threefold.recover.plan.targets import Time, parse_target
 from threefold.storage.files.content import Outcome
@@ -23,14 +23,14 @@ def at(minutes: float) -> datetime:
     return NOON + timedelta(minutes=minutes)
 
 
-def damage(*rows: tuple[float, Harm], outcome=Outcome.DAMAGED, files=30, stores_until=None) -> Damage:
+def damage(*rows: tuple[float, Harm], outcome=Outcome.DAMAGED, files=30, stores_until=None) -> AttackDamage:
     """A save in each minute from 9:00 to 12:30, and a rewritten file in every sixth second from noon on."""
     versions = [Version(b"file-%d" % number) for number in range(files)]
     changed = [ChangedFile(each, microseconds(at(n / 10)), outcome, (each,)) for n, each in enumerate(versions)]
     saves = [microseconds(at(minute + 0.5)) for minute in range(-180, 30)]
-    changes = [RowChange(at(minute), harm, f"public.{harm}: 2,000 updated") for minute, harm in rows]
+    changes = [RowDamage(at(minute), harm, f"public.{harm}: 2,000 updated") for minute, harm in rows]
     sets = [FileDamage("uploads", changed, ())] if files else []
-    return Damage(sets, LogEvidence(at(-1440), saves, changes), stores_until, [stores_until] * bool(stores_until))
+    return AttackDamage(sets, LogEvidence(at(-1440), saves, changes), stores_until, [stores_until] * bool(stores_until))
 
 
 def test_the_database_goes_back_to_before_the_first_damage_in_files_or_rows() -> None:
@@ -68,7 +68,7 @@ def test_the_table_counts_each_event_once() -> None:
     assert (at(3), at(17), 15, 0, 0, 0) in table
 
 
-def choose(found: Damage, answers: list[str], monkeypatch, **options) -> good_state.GoodState:
+def choose(found: AttackDamage, answers: list[str], monkeypatch, **options) -> good_state.GoodState:
     dialogue = SimpleNamespace(interactive=True, ask=lambda _: answers.pop(0), say=print)
     monkeypatch.setattr(good_state, "dialogue_of_process", lambda: dialogue)
     state = good_state.choose_good_state(found, RecoverOptions(**options))

@@ -13,7 +13,7 @@ from tests.support.storage.files import Keeping, memory_set, write_files
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.recover.attack.attack_traces import AttackEvidence
-from threefold.recover.attack.log_evidence import Harm, RowChange
+from threefold.recover.attack.log_evidence import Harm, RowDamage
 from threefold.storage.files.file_version import time_of
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.object_version import ObjectVersion
@@ -38,7 +38,7 @@ class Office:
         self.good: dict[str, bytes] = {}
         self.made: set[bytes] = set()
         self.saves: list[Save] = []
-        self.row_changes: list[RowChange] = []
+        self.row_changes: list[RowDamage] = []
         self.objects: dict[str, dict[str, list[ObjectVersion]]] = {name: {} for name in STORES}
         self._folders = chance.choice([[""], ["a/", "b/", "b/c/"], [f"{number:02x}/" for number in range(16)]])
         self._has_extensions = chance.random() < 0.6  # Odoo's names have none
@@ -115,7 +115,7 @@ class Office:
 
     async def change_rows(self, harm: Harm, text: str) -> datetime:
         await self.save()
-        self.row_changes.append(RowChange(time_of(self.saves[-1].at_us), harm, text))
+        self.row_changes.append(RowDamage(time_of(self.saves[-1].at_us), harm, text))
         return self.row_changes[-1].at
 
     def add_object(self, key: str) -> None:

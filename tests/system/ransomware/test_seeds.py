@@ -21,7 +21,7 @@ from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.progress import NoProgress
 from threefold.recover.attack.attack_traces import find_traces
 from threefold.recover.attack.log_evidence import LogEvidence
-from threefold.recover.attack.proposal import Damage, Proposal, propose, target_of
+from threefold.recover.attack.proposal import AttackDamage, Proposal, propose, target_of
 from threefold.recover.damage.set_examination import SetExamination, examine_sets
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
@@ -35,7 +35,7 @@ ALERT_S = 20  # of the 30 s until a person has the alert; the rest is for the be
 
 @dataclass
 class Recovered:
-    damage: Damage
+    damage: AttackDamage
     proposal: Proposal
     files: dict[str, bytes]
     saves: int
@@ -51,7 +51,7 @@ async def recover(office: Office, stores: SetStores, as_of: datetime | None) -> 
     async with open_catalogue(stores.another()) as catalogue:
         newest = SetExamination(catalogue, catalogue.moment_at(None), None, NoProgress())
         await examine_sets([newest], attacked_us)
-        damage = Damage([newest.damage] if newest.damage else [], log, as_of)
+        damage = AttackDamage([newest.damage] if newest.damage else [], log, as_of)
         proposal = propose(damage)
 
         target = target_of(proposal.proposed)

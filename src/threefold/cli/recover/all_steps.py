@@ -56,7 +56,7 @@ from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.parsing import text_file
 from threefold.kernel.process.daemon_thread import in_own_thread
-from threefold.recover.attack.proposal import Damage, propose
+from threefold.recover.attack.proposal import AttackDamage, propose
 from threefold.recover.estimate.current_estimate import RecoveryOutlook
 from threefold.recover.folder.marker import Marker, read_marker
 from threefold.recover.machine.first_checks import check_first, sole_recovery
@@ -286,13 +286,13 @@ class _WholeRun:
         self._record = replace(self._record, typed_to=self._typed_to, **wanted | changes)
         self._record.save(self._folder)
 
-    async def _plan(self) -> tuple[MachinePlan, RecoveryOutlook | None, Damage | None]:
+    async def _plan(self) -> tuple[MachinePlan, RecoveryOutlook | None, AttackDamage | None]:
         """Look at this machine and at the stores. The data is judged only until a plan is agreed."""
         given = self._options()
         traces = self._day.search and self._day.search.traces
         async with serving_disks(stopped_disks(self._settings), SystemClock()), given.open("recover") as parts:
 
-            async def damage() -> Damage | None:
+            async def damage() -> AttackDamage | None:
                 if self._record.file_versions:
                     return None
                 with self._output.progress() as display, brief(display, self._output) as progress:
@@ -304,7 +304,7 @@ class _WholeRun:
         self._server = found[0].server
         return found
 
-    def _judge(self, damage: Damage | None) -> None:
+    def _judge(self, damage: AttackDamage | None) -> None:
         """Choose the last good state, and find out whether it is the day after an attack. Raises ReadAgain."""
         if damage is None:
             self._given = _changed(self._given, file_versions=self._given.file_versions or FileVersions.GOOD)

@@ -14,7 +14,7 @@ from threefold.cli.shared.output import Output
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.words import plural, shown_path
 from threefold.kernel.parsing.time_text import iso_milliseconds
-from threefold.recover.attack.proposal import Candidate, Damage, Period, Proposal, periods, target_of
+from threefold.recover.attack.proposal import AttackDamage, DatabaseState, MinuteCounts, Proposal, periods, target_of
 from threefold.recover.damage.file_damage import ChangedFile
 from threefold.recover.files.files_request import RecoveredSet
 from threefold.recover.point.verdict import Verdict
@@ -25,7 +25,7 @@ _MAX_NAMED: Final = 3
 _UNSEEN: Final = "The log cannot show a few changed rows, or a planted account."
 
 
-def show_damage(damage: Damage, proposal: Proposal, output: Output) -> None:
+def show_damage(damage: AttackDamage, proposal: Proposal, output: Output) -> None:
     """Print what is damaged, with a table of the minutes around it."""
     minutes = periods(damage, proposal)
     if output.as_json:
@@ -45,7 +45,7 @@ def show_damage(damage: Damage, proposal: Proposal, output: Output) -> None:
         output.report({}, *lines)
 
 
-def show_candidates(damage: Damage, proposal: Proposal, output: Output, *, asks: bool) -> None:
+def show_candidates(damage: AttackDamage, proposal: Proposal, output: Output, *, asks: bool) -> None:
     """List the states of the database. If no question follows, each has the options that recover it."""
     if output.as_json:
         return
@@ -64,13 +64,13 @@ def show_candidates(damage: Damage, proposal: Proposal, output: Output, *, asks:
     output.report({}, *lines, _UNSEEN, "")
 
 
-def to_option(candidate: Candidate) -> str:
+def to_option(candidate: DatabaseState) -> str:
     """Return the value of --to that recovers this state."""
     target = target_of(candidate)
     return f"{target.astimezone(UTC):%Y-%m-%dT%H:%M:%S.%f}Z" if target else "latest"
 
 
-def _facts(candidate: Candidate, proposal: Proposal) -> dict[str, object]:
+def _facts(candidate: DatabaseState, proposal: Proposal) -> dict[str, object]:
     return {
         "to": to_option(candidate),
         "proposed": candidate is proposal.proposed,
@@ -80,7 +80,7 @@ def _facts(candidate: Candidate, proposal: Proposal) -> dict[str, object]:
     }
 
 
-def _findings(damage: Damage) -> Iterator[str]:
+def _findings(damage: AttackDamage) -> Iterator[str]:
     """Yield a sentence for the damaged files of each set, and one for the unclear ones."""
     for each in damage.sets:
         if damaged := each.with_outcome(Outcome.DAMAGED):
@@ -102,7 +102,7 @@ def _names(files: Sequence[ChangedFile]) -> str:
     return names + (f" and {len(files) - _MAX_NAMED:,} more" if len(files) > _MAX_NAMED else "")
 
 
-def _table(minutes: Sequence[Period], *, has_log: bool) -> RenderableType:
+def _table(minutes: Sequence[MinuteCounts], *, has_log: bool) -> RenderableType:
     table = terminal_format.table("minute (UTC)", "saves", "mass changes", "files rewritten", "store removals")
     for column in table.columns[1:]:
         column.justify = "right"
@@ -122,7 +122,7 @@ def _count(events: int) -> str:
     return f"{events:,}" if events else "-"
 
 
-def _words(candidate: Candidate) -> str:
+def _words(candidate: DatabaseState) -> str:
     """Describe a state: which change it precedes, what it leaves out, and which damage it includes."""
     harm = f"It includes this change: {candidate.harmed.text}." if candidate.harmed else ""
     if candidate.before is None:

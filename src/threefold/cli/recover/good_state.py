@@ -19,7 +19,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.protect.components import Components
 from threefold.protect.files.late_restore.outline import outline_of_large_set
 from threefold.recover.attack.log_evidence import Harm
-from threefold.recover.attack.proposal import LOOK_BACK, SHOWN_BEFORE, Candidate, Damage, Proposal, propose
+from threefold.recover.attack.proposal import LOOK_BACK, SHOWN_BEFORE, AttackDamage, DatabaseState, Proposal, propose
 from threefold.recover.damage.file_damage import FileDamage
 from threefold.recover.damage.set_examination import SetExamination, examine_sets, has_open_notice
 from threefold.recover.plan.recovery_log import only_store
@@ -41,7 +41,7 @@ class GoodState:
 
 async def find_damage(
     parts: Components, given: RecoverOptions, progress: Progress, *, removals: Sequence[datetime] = ()
-) -> Damage | None:
+) -> AttackDamage | None:
     """Examine the files' journals, and the log if anything points to damage. Returns None for an ordinary recovery.
 
     What cannot be read is left to the recovery, which reports it, and examines the files again.
@@ -63,7 +63,7 @@ async def find_damage(
     except ThreefoldError as error:
         progress.note(f"cannot search the log for damage to rows: {error.message}")
     has_harm = log is not None and any(each.harm is not Harm.EDITED for each in log.changes)
-    return Damage(sets, log, as_of, removals) if signs or has_harm else None
+    return AttackDamage(sets, log, as_of, removals) if signs or has_harm else None
 
 
 async def _damaged_sets(parts: Components, given: RecoverOptions, progress: Progress) -> list[FileDamage]:
@@ -94,7 +94,7 @@ async def _is_large_and_quiet(stores: SetStores) -> bool:
     return not has_open_notice(outline.summary)
 
 
-def choose_good_state(damage: Damage, given: RecoverOptions) -> GoodState:
+def choose_good_state(damage: AttackDamage, given: RecoverOptions) -> GoodState:
     """Show the damage and the proposal, and ask what the options leave open. Without a terminal, take the proposal."""
     output = given.output
     is_for_program = given.yes or given.as_json or given.datadir is not None
@@ -123,7 +123,7 @@ def _takes_earlier_versions(dialogue: Dialogue) -> bool:
     return not answer.startswith("n")
 
 
-def _choose_candidate(proposal: Proposal, dialogue: Dialogue) -> Candidate:
+def _choose_candidate(proposal: Proposal, dialogue: Dialogue) -> DatabaseState:
     by_number = {str(number): each for number, each in enumerate(proposal.candidates, 1)}
     if len(by_number) == 1:
         return proposal.proposed

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 import shlex
+from collections.abc import Sequence
 from contextlib import nullcontext
+from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -38,7 +40,9 @@ def recover(given: RecoverOptions) -> None:
             raise BadInput(
                 f"{option} needs a recovery file", hint="name it: threefold recover FILE; or omit the option"
             )
-        execute(watching_for_an_attack(partial(recover_step, given), given, may_refuse=True), given.output)
+        removals: list[datetime] = []
+        step = partial(recover_step, given, removals)
+        execute(watching_for_an_attack(step, given, may_refuse=True, removals=removals), given.output)
         return
     by_steps = f"threefold init DIR --recovery-file {shlex.quote(str(file or 'FILE'))}"
     if option := _first_given(given, _OF_THE_STEP):
@@ -50,8 +54,11 @@ def recover(given: RecoverOptions) -> None:
     recover_whole(given, file, _folder(given))
 
 
-async def recover_step(given: RecoverOptions) -> None:
-    """Recover the database and its files, or only the files if an earlier run has completed the database."""
+async def recover_step(given: RecoverOptions, removals: Sequence[datetime] = ()) -> None:
+    """Recover the database and its files, or only the files if an earlier run has completed the database.
+
+    Unless the options name a state, it first looks for damage. ``removals`` are the times of those in the stores.
+    """
     order = order_of(given)
     pending = pending_files(order.folder)
     if given.to is None and pending and (pending.versions or pending.target == given.target_text) and not given.reuse:
@@ -62,7 +69,7 @@ async def recover_step(given: RecoverOptions) -> None:
         return
     async with given.open("recover") as parts:
         with given.output.progress() as display, brief(display, given.output) as progress:
-            damage = await find_damage(parts, given, progress)
+            damage = await find_damage(parts, given, progress, removals=removals)
         if damage:
             state = choose_good_state(damage, given)
             given.to = state.to

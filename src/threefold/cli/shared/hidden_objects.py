@@ -5,6 +5,7 @@ from __future__ import annotations
 import shlex
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import datetime
 
 from threefold.cli.shared.attack_warning import showing_traces
 from threefold.cli.shared.options import CONFIG, AsOfOptions, KeyOptions
@@ -17,11 +18,15 @@ from threefold.storage.stores.address import StoreConfig
 
 
 async def watching_for_an_attack(
-    work: Callable[[], Awaitable[None]], given: KeyOptions, *, may_refuse: bool = False
+    work: Callable[[], Awaitable[None]],
+    given: KeyOptions,
+    *,
+    may_refuse: bool = False,
+    removals: list[datetime] | None = None,
 ) -> None:
     """Run a verb. Look at the stores first: without its last entries, a log seems complete.
 
-    ``may_refuse`` is as for `showing_traces`.
+    ``may_refuse`` is as for `showing_traces`. ``removals`` gets the times of the hostile ones before the verb runs.
     """
     configs: list[StoreConfig] = []
     with suppress(ThreefoldError):  # the verb reports it
@@ -29,7 +34,9 @@ async def watching_for_an_attack(
     if not configs or not isinstance(given, AsOfOptions):
         await _naming_hidden_objects(work, given, configs)
         return
-    async with showing_traces(configs, given.as_of, given.output, may_refuse=may_refuse):
+    async with showing_traces(configs, given.as_of, given.output, may_refuse=may_refuse) as search:
+        if removals is not None and search and search.traces:
+            removals += search.traces.removals
         await _naming_hidden_objects(work, given, configs)
 
 

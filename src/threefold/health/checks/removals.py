@@ -33,7 +33,7 @@ from threefold.protect.reports.suspected_attack import (
     period_of,
     stores_of,
 )
-from threefold.recover.attack.attack_traces import AttackEvidence, _prune_periods, _unexplained_changes
+from threefold.recover.attack.attack_traces import AttackEvidence, prune_periods, unexplained_changes
 from threefold.recover.attack.unhide.signs import LAST_RUN
 from threefold.settings.opened_stores import config_of
 from threefold.storage.quorum import object_keys
@@ -201,11 +201,11 @@ class _RemovalSearch:
 
     async def _outside(self, own: AttackEvidence, prunes: Sequence[tuple[datetime, datetime]]) -> list[History]:
         """Apply the rules of attack_traces.py. One manifest among several counts too, if both other stores have it."""
-        found = [history for history, _ in _unexplained_changes(own, prunes)]
+        found = [history for history, _ in unexplained_changes(own, prunes)]
         others = [store for name, store in self._context.parts.stores.items() if name != own.store]
         for history in own.histories if not found else ():
             key = history[0].key
-            if key.startswith("snapshots/") and any(_unexplained_changes(replace(own, histories=[history]), prunes)):
+            if key.startswith("snapshots/") and any(unexplained_changes(replace(own, histories=[history]), prunes)):
                 copies = await asyncio.gather(*(store.read(key, length=1) for store in others))
                 if all(isinstance(each, bytes) for each in copies):
                     found.append(history)
@@ -236,7 +236,7 @@ async def _listed(
 async def _prunes(versions: BucketVersions | KeptVersions) -> list[tuple[datetime, datetime]]:
     """Return the periods in which a store had a delete intent."""
     intents = [each for each in await _listed(versions, "prune/", None) if is_intent(each[0].key)]
-    return _prune_periods([AttackEvidence(versions.name, intents)])
+    return prune_periods([AttackEvidence(versions.name, intents)])
 
 
 def _from(history: History, since: datetime) -> History:

@@ -169,11 +169,11 @@ def first_arrivals(evidence: Sequence[AttackEvidence]) -> list[ObjectVersion]:
 
 def _damage(evidence: Sequence[AttackEvidence]) -> dict[Sign, list[tuple[str, ObjectVersion]]]:
     """Return the removals and the replacements that Threefold did not make, each with its store."""
-    prunes = _prune_periods(evidence)
+    prunes = prune_periods(evidence)
     removed: list[tuple[str, ObjectVersion]] = []
     replaced: list[tuple[str, ObjectVersion]] = []
     for store in evidence:
-        for history, change in _unexplained_changes(store, prunes):
+        for history, change in unexplained_changes(store, prunes):
             is_gone = history[-1].is_marker
             (removed if is_gone else replaced).append((store.store, change))
 
@@ -200,7 +200,7 @@ def _refusals(evidence: Sequence[AttackEvidence], founded: datetime) -> Iterator
         yield from (Trace(at, Sign.REFUSED, (store.store,), count) for at, count in store.refusals if at > since)
 
 
-def _prune_periods(evidence: Sequence[AttackEvidence]) -> list[tuple[datetime, datetime]]:
+def prune_periods(evidence: Sequence[AttackEvidence]) -> list[tuple[datetime, datetime]]:
     """Return the periods in which a delete intent existed on any store."""
     periods = []
     for store in evidence:
@@ -212,7 +212,7 @@ def _prune_periods(evidence: Sequence[AttackEvidence]) -> list[tuple[datetime, d
     return periods
 
 
-def _unexplained_changes(
+def unexplained_changes(
     store: AttackEvidence, prunes: Iterable[tuple[datetime, datetime]]
 ) -> Iterator[tuple[History, ObjectVersion]]:
     """Yield each needed object that was deleted or overwritten outside a prune, with its first change."""

@@ -17,7 +17,7 @@ class Harm(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class RowChange:
+class RowDamage:
     """One mass change: a transaction, or a run of small ones.
 
     ``at`` is the exact time of its first commit, so a recovery to one microsecond earlier leaves it out. For
@@ -40,4 +40,4 @@ class LogEvidence:
 
     since: datetime
     saves: Sequence[int]
-    changes: Sequence[RowChange]
+    changes: Sequence[RowDamage]

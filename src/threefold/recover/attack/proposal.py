@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from threefold.recover.attack.log_evidence import Harm, LogEvidence, RowChange
+from threefold.recover.attack.log_evidence import Harm, LogEvidence, RowDamage
 from threefold.recover.damage.file_damage import ChangedFile, FileDamage
 from threefold.storage.files.content import Outcome
 from threefold.storage.files.file_version import microseconds, time_of
@@ -29,7 +29,7 @@ _MICROSECOND: Final = timedelta(microseconds=1)
 
 
 @dataclass(frozen=True, slots=True)
-class Damage:
+class AttackDamage:
     """What the stores show about an attack. ``log`` is None if it could not be read.
 
     ``stores_until`` is the time until which the stores are trusted, if they are read as of an earlier time.
@@ -47,7 +47,7 @@ class Damage:
         return sorted(found, key=lambda each: each.at_us)
 
 
-class Candidate(NamedTuple):
+class DatabaseState(NamedTuple):
     """A moment that can be recovered: the one ``before`` a change, or the log's end if that is None.
 
     ``rows`` is that change if it concerns rows. ``left_out`` counts the later saves, and ``harmed`` has the first
@@ -55,22 +55,22 @@ class Candidate(NamedTuple):
     """
 
     before: datetime | None
-    rows: RowChange | None
+    rows: RowDamage | None
     left_out: int
-    harmed: RowChange | None
+    harmed: RowDamage | None
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
     """The moments to choose from, the oldest first, and the ``proposed`` one among them."""
 
-    candidates: Sequence[Candidate]
-    proposed: Candidate
+    candidates: Sequence[DatabaseState]
+    proposed: DatabaseState
     first_damage: datetime | None
     is_attack: bool
 
 
-class Period(NamedTuple):
+class MinuteCounts(NamedTuple):
     """What happened in the minutes from ``first`` to ``last``."""
 
     first: datetime
@@ -81,7 +81,7 @@ class Period(NamedTuple):
     removals: int
 
 
-def propose(damage: Damage, *, trusts_unclear: bool = False) -> Proposal:
+def propose(damage: AttackDamage, *, trusts_unclear: bool = False) -> Proposal:
     """Propose a moment. ``trusts_unclear``: a person has said that the unclear changes of files were ordinary work."""
     unclear = [] if trusts_unclear else [each for each in damage.files(Outcome.UNCLEAR) if each.later]
     damaged = damage.files(Outcome.DAMAGED)
@@ -101,37 +101,37 @@ def propose(damage: Damage, *, trusts_unclear: bool = False) -> Proposal:
     later = [each for each in harmful if first_file and each.at > first_file]
     earlier = [each for each in changes if signs and each.at < min(signs)]
     offered = {*harmful[:1], *later[:1], *earlier[-_MAX_OTHER_CHANGES:]}
-    moments: dict[datetime, RowChange | None] = {each.at: each for each in offered}
+    moments: dict[datetime, RowDamage | None] = {each.at: each for each in offered}
     if first_file:
         moments.setdefault(first_file, None)
     candidates = [_candidate(at, moments[at], damage.log, harmful) for at in sorted(moments)]
     candidates = [each for each in candidates if _is_distinct(each, damage.log)]
-    candidates.append(Candidate(None, None, 0, next(iter(harmful), None)))
+    candidates.append(DatabaseState(None, None, 0, next(iter(harmful), None)))
     before_damage = (each for each in candidates if first_damage and each.before and each.before >= first_damage)
     return Proposal(candidates, next(before_damage, candidates[-1]), first_damage, is_attack=bool(signs))
 
 
-def target_of(candidate: Candidate) -> datetime | None:
+def target_of(candidate: DatabaseState) -> datetime | None:
     """Return the time for --to, or None for the end of the log."""
     return candidate.before - _MICROSECOND if candidate.before else None
 
 
 def _candidate(
-    at: datetime, rows: RowChange | None, log: LogEvidence | None, harmful: Sequence[RowChange]
-) -> Candidate:
+    at: datetime, rows: RowDamage | None, log: LogEvidence | None, harmful: Sequence[RowDamage]
+) -> DatabaseState:
     saves = log.saves if log else ()
     left_out = len(saves) - bisect_left(saves, microseconds(at))
-    return Candidate(at, rows, left_out, next((each for each in harmful if each.at < at), None))
+    return DatabaseState(at, rows, left_out, next((each for each in harmful if each.at < at), None))
 
 
-def _is_distinct(candidate: Candidate, log: LogEvidence | None) -> bool:
+def _is_distinct(candidate: DatabaseState, log: LogEvidence | None) -> bool:
     """Decide whether the log has a moment, and anything after it."""
     if log is None or candidate.before is None or candidate.before < log.since:
         return False
     return bool(candidate.left_out) or any(each.at >= candidate.before for each in log.changes)
 
 
-def periods(damage: Damage, proposal: Proposal) -> list[Period]:
+def periods(damage: AttackDamage, proposal: Proposal) -> list[MinuteCounts]:
     """Count the events in each minute around the candidates and the first removal, and in the periods between them."""
     files = sorted(file.at_us for each in damage.sets for file in each.files)
     removals = sorted(map(microseconds, damage.removals))
@@ -151,7 +151,7 @@ def periods(damage: Damage, proposal: Proposal) -> list[Period]:
         return bisect_right(times, microseconds(end) - 1) - bisect_left(times, microseconds(first))
 
     return [
-        Period(first, end - _MINUTE, *(count(each, first, end) for each in (saves, changes, files, removals)))
+        MinuteCounts(first, end - _MINUTE, *(count(each, first, end) for each in (saves, changes, files, removals)))
         for first, end in pairwise(sorted(borders))
     ]
 

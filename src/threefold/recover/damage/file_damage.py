@@ -15,16 +15,16 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from threefold.storage.files.content import Content, Outcome, fits_ciphertext
+from threefold.storage.files.content import FileContent, Outcome, fits_ciphertext
 from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.replacements import (
     AT_ONCE_US,
     MIN_DAMAGED_FILES,
     RUN_US,
     FileChange,
+    FileReplacement,
     JudgedReplacement,
     Pairing,
-    Replacement,
     identity_of,
 )
 
@@ -61,7 +61,7 @@ class FileDamage:
 
     name: str
     files: Sequence[ChangedFile]
-    moves: Sequence[Replacement]
+    moves: Sequence[FileReplacement]
 
     @property
     def since_us(self) -> int:
@@ -112,7 +112,7 @@ class SetChanges:
                 return True
         return False
 
-    def in_runs(self) -> list[Replacement]:
+    def in_runs(self) -> list[FileReplacement]:
         """Return the lasting replacements that belong to a run. Without any, no content has to be read."""
         lasting = [each for each in self.replacements if self.lasts(*each)]
         times = [each.after.changed_us for each in lasting]
@@ -130,7 +130,7 @@ class SetChanges:
 
 
 def changed_files(
-    changes: SetChanges, results: Iterable[JudgedReplacement], contents: Mapping[bytes, Content]
+    changes: SetChanges, results: Iterable[JudgedReplacement], contents: Mapping[bytes, FileContent]
 ) -> list[ChangedFile]:
     """Join the judged steps of each file, and return the files that are not known to be good, the oldest first."""
     steps_of: defaultdict[Version, list[JudgedReplacement]] = defaultdict(list)
@@ -144,13 +144,13 @@ def changed_files(
     return sorted(found, key=lambda each: each.at_us)
 
 
-def _is_doubted(step: JudgedReplacement, contents: Mapping[bytes, Content]) -> bool:
+def _is_doubted(step: JudgedReplacement, contents: Mapping[bytes, FileContent]) -> bool:
     """Decide whether a step is not known to be good. A typed file under an unrelated name is an upload."""
     is_upload = bool(contents[step.after.data].type) and not step.after.path.startswith(step.before.path)
     return step.outcome is Outcome.DAMAGED or (step.outcome is Outcome.UNCLEAR and not is_upload)
 
 
-def _joined(before: Version, steps: Sequence[JudgedReplacement], contents: Mapping[bytes, Content]) -> ChangedFile:
+def _joined(before: Version, steps: Sequence[JudgedReplacement], contents: Mapping[bytes, FileContent]) -> ChangedFile:
     """Describe a file by its first damaged step, or else by its last one, with the steps that have led to that."""
     first = next((at for at, each in enumerate(steps) if each.outcome is Outcome.DAMAGED), len(steps) - 1)
     outcome = steps[first].outcome

@@ -17,7 +17,7 @@ from threefold.recover.damage.file_damage import FileDamage
 from threefold.storage.files.choice import NO_LIMIT, Chooser, Chosen, Moment, Why
 from threefold.storage.files.content import Outcome
 from threefold.storage.files.file_version import Kind, Version, decode, microseconds, time_of
-from threefold.storage.files.replacements import AT_ONCE_US, RUN_US, Replacement
+from threefold.storage.files.replacements import AT_ONCE_US, RUN_US, FileReplacement
 from threefold.storage.files.version_table import VersionTable
 
 
@@ -104,7 +104,7 @@ class _Rules:
         moves = [each for each in damage.moves if each.after.changed_us >= self._since_us - RUN_US]
         renamed = [each for each in moves if each.after.path in bad_paths or each.after.data in self._bad_data]
         lasting = [each for each in renamed if not _is_temporary(each) or each.after.data in self._bad_data]
-        succeeded = [Replacement(each.before, each.later[-1]) for each in hit if each.later]
+        succeeded = [FileReplacement(each.before, each.later[-1]) for each in hit if each.later]
         endings = Counter(filter(None, map(_added_ending, (*lasting, *succeeded))))
         self._endings = tuple(ending for ending, count in endings.items() if count > 1 or len(endings) == 1)
         hostile = [each for each in moves if _added_ending(each) in self._endings]
@@ -157,11 +157,11 @@ class _Rules:
         return deletion.changed_us >= self._since_us - AT_ONCE_US and not is_passed_through
 
 
-def _is_temporary(move: Replacement) -> bool:
+def _is_temporary(move: FileReplacement) -> bool:
     return move.after.changed_us - move.before.changed_us < AT_ONCE_US
 
 
-def _added_ending(change: Replacement) -> bytes:
+def _added_ending(change: FileReplacement) -> bytes:
     """Return what the new path adds to the old one's name, or b"" if it is another name."""
     ending = change.after.path.removeprefix(change.before.path)
     return b"" if ending == change.after.path or b"/" in ending else ending

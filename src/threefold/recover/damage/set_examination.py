@@ -19,7 +19,7 @@ from threefold.storage.files.choice import NO_LIMIT, SHORTLY_US, Chooser, Moment
 from threefold.storage.files.content import Outcome
 from threefold.storage.files.content_reader import ContentReader
 from threefold.storage.files.file_version import KIND_AT, Kind, Version, decode, microseconds
-from threefold.storage.files.replacements import RUN_US, Replacement, identity_of, judged
+from threefold.storage.files.replacements import RUN_US, FileReplacement, identity_of, judged
 from threefold.storage.files.set_objects import CHANGES_TO_ACCEPT, JournalSummary, NoticeKind
 
 _SAMPLED: Final = 12  # of the newest replacements, and as many of all others
@@ -66,11 +66,11 @@ class SetExamination:
             return None
         return good_versions(self.damage, self._catalogue.table, self._chooser, self._moment, self._rule)
 
-    async def _judge(self, changes: SetChanges, wanted: Sequence[Replacement]) -> list[ChangedFile]:
+    async def _judge(self, changes: SetChanges, wanted: Sequence[FileReplacement]) -> list[ChangedFile]:
         """Read the versions of these replacements, and the earlier ones of each file back to one that has a type."""
         by_result = {identity_of(each.after): each for each in changes.replacements}
         contents = self._reader.contents
-        taken: set[Replacement] = set()
+        taken: set[FileReplacement] = set()
         for _ in range(_MAX_STEPS):
             if not wanted:
                 break
@@ -157,7 +157,7 @@ def _accepted_periods(summary: JournalSummary) -> list[tuple[int, int]]:
     return [(each.since_us - SHORTLY_US, min(each.until_us, last_us)) for each in accepted]
 
 
-def _sample(found: Sequence[Replacement]) -> list[Replacement]:
+def _sample(found: Sequence[FileReplacement]) -> list[FileReplacement]:
     older = found[:-_SAMPLED]
     return [*older[:: len(older) // _SAMPLED + 1], *found[-_SAMPLED:]]
 

@@ -44,7 +44,7 @@ class Outcome(StrEnum):
     UNCLEAR = "unclear"
 
 
-class Content(NamedTuple):
+class FileContent(NamedTuple):
     """What a version of a file looks like.
 
     ``type`` identifies its format, and is empty if it has none that is known. ``random_share`` is the share of its
@@ -57,21 +57,21 @@ class Content(NamedTuple):
     random_share: float = 0.0
 
 
-def content_of(first_chunk: bytes, size: int) -> Content:
+def content_of(first_chunk: bytes, size: int) -> FileContent:
     """Describe a file of ``size`` bytes by its first chunk."""
     start = first_chunk[:_START_BYTES]
     if not first_chunk:
-        return Content(size)
+        return FileContent(size)
     signatures = _signatures(first_chunk)
     if _declares_encryption(first_chunk, signatures):
-        return Content(size, b"", start, random_share=1.0)
+        return FileContent(size, b"", start, random_share=1.0)
     shortest = min((each.byte_match for each in signatures), key=len, default=b"")
     text = _type_of_text(first_chunk)
     if text == _TEXT or (text and not shortest):
-        return Content(size, text, start)
+        return FileContent(size, text, start)
     if not shortest and _is_zlib(first_chunk):
         shortest = _ZLIB
-    return Content(size, shortest, start, _random_share(first_chunk[:_SAMPLE_BYTES]))
+    return FileContent(size, shortest, start, _random_share(first_chunk[:_SAMPLE_BYTES]))
 
 
 def fits_ciphertext(before: int, after: int) -> bool:
@@ -79,7 +79,7 @@ def fits_ciphertext(before: int, after: int) -> bool:
     return before <= after <= before + MAX_TRAILER_BYTES
 
 
-def outcome_of(before: Content, after: Content) -> Outcome:
+def outcome_of(before: FileContent, after: FileContent) -> Outcome:
     """Judge the version ``after``, which has replaced ``before``."""
     if not before.size:
         return Outcome.GOOD
@@ -97,7 +97,7 @@ def outcome_of(before: Content, after: Content) -> Outcome:
     return Outcome.UNCLEAR if fits or after.random_share else Outcome.GOOD
 
 
-def _outcome_with_type(before: Content, after: Content) -> Outcome:
+def _outcome_with_type(before: FileContent, after: FileContent) -> Outcome:
     """Judge a version that has a type. Some ransomware keeps a file's header, and some writes text."""
     if not before.type:
         return Outcome.GOOD
@@ -111,7 +111,7 @@ def _outcome_with_type(before: Content, after: Content) -> Outcome:
     return Outcome.UNCLEAR if fits and (after.random_share or has_unchecked_start) else Outcome.GOOD
 
 
-def _has_become_random(before: Content, after: Content) -> bool:
+def _has_become_random(before: FileContent, after: FileContent) -> bool:
     """Decide whether a good part of a file has become random, and not only what was appended to it."""
     old_share_of_sample = min(before.size, _SAMPLE_BYTES) / min(after.size, _SAMPLE_BYTES)
     is_appended_to = after.start == before.start and old_share_of_sample < 1

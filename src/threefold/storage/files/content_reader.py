@@ -9,7 +9,7 @@ from typing import Final
 
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.process.tasks import cancel_and_wait
-from threefold.storage.files.content import Content, content_of
+from threefold.storage.files.content import FileContent, content_of
 from threefold.storage.files.file_version import Version
 from threefold.storage.files.set_objects import ChunkPlace
 from threefold.storage.files.set_stores import SetStores, read_groups
@@ -26,12 +26,12 @@ class ContentReader:
 
     def __init__(self, stores: SetStores, places: Places, on_read: Callable[[int], None] = lambda _: None) -> None:
         """``on_read`` gets the number of further versions that were read."""
-        self.contents: dict[bytes, Content] = {b"": Content(0)}
+        self.contents: dict[bytes, FileContent] = {b"": FileContent(0)}
         self._stores = stores
         self._places = places
         self._on_read = on_read
 
-    async def read(self, versions: Iterable[Version]) -> dict[bytes, Content]:
+    async def read(self, versions: Iterable[Version]) -> dict[bytes, FileContent]:
         """Add these versions of files to ``contents``, and return it. Raises Unavailable.
 
         A version whose first chunk the stores have lost is left out.

@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from threefold.storage.files.content import Content, Outcome, fits_ciphertext, outcome_of
+from threefold.storage.files.content import FileContent, Outcome, fits_ciphertext, outcome_of
 from threefold.storage.files.file_version import Kind, Version
 
 MIN_DAMAGED_FILES: Final = 5  # fewer can be a person's own encrypted files
@@ -29,7 +29,7 @@ class FileChange(NamedTuple):
     after: Version
 
 
-class Replacement(NamedTuple):
+class FileReplacement(NamedTuple):
     """Two versions of files, of which ``after`` has taken the place of ``before``. Their paths can differ."""
 
     before: Version
@@ -54,12 +54,12 @@ def identity_of(version: Version) -> bytes:
     return version.data or b"/" + version.path
 
 
-def replacements(changes: Iterable[FileChange]) -> list[Replacement]:
+def replacements(changes: Iterable[FileChange]) -> list[FileReplacement]:
     """Return the replacements among these changes, the oldest first. The changes of each path must be in order."""
     return Pairing(changes).replacements()
 
 
-def judged(found: Iterable[Replacement], contents: Mapping[bytes, Content]) -> list[JudgedReplacement]:
+def judged(found: Iterable[FileReplacement], contents: Mapping[bytes, FileContent]) -> list[JudgedReplacement]:
     """Judge replacements, which are in order, by the ``contents`` of their versions' ``data``.
 
     A program can empty a file, and then write it in steps. So a version that soon follows a doubtful one without a
@@ -91,8 +91,8 @@ class Pairing:
     """Finds the replacements among changes. ``moves`` has each deleted file with its version at another path."""
 
     def __init__(self, changes: Iterable[FileChange]) -> None:
-        self._overwrites: list[Replacement] = []
-        self.moves: list[Replacement] = []
+        self._overwrites: list[FileReplacement] = []
+        self.moves: list[FileReplacement] = []
         self._deletions: list[_Deletion] = []
         self._created: list[Version] = []
         self._last_sizes: dict[bytes, int] = {}
@@ -107,7 +107,7 @@ class Pairing:
             copies.sort(key=_time)
         for deletion in sorted(deletions, key=lambda each: each.at_us):
             if moved := _take_copy(arrivals[deletion.file.data], deletion):
-                self.moves.append(Replacement(deletion.file, moved))
+                self.moves.append(FileReplacement(deletion.file, moved))
             else:
                 self._deletions.append(deletion)
         moved_here = {each.after for each in self.moves}
@@ -118,16 +118,16 @@ class Pairing:
         if before is None or before.kind is not Kind.FILE:
             self._created.append(after)
         elif before.data != after.data:
-            self._overwrites.append(Replacement(before, after))
+            self._overwrites.append(FileReplacement(before, after))
         else:
             return
         arrivals[after.data].append(after)
 
-    def replacements(self) -> list[Replacement]:
+    def replacements(self) -> list[FileReplacement]:
         """Return the overwrites, and the deleted files with their successors, the oldest first."""
         return sorted([*self._overwrites, *self._successors()], key=lambda each: each.after.changed_us)
 
-    def _successors(self) -> Iterator[Replacement]:
+    def _successors(self) -> Iterator[FileReplacement]:
         """Pair deleted files with new ones: first by their names, and then by their folders, times and sizes."""
         by_stem: defaultdict[bytes, list[Version]] = defaultdict(list)
         for each in self._created:
@@ -139,13 +139,13 @@ class Pairing:
             named = (each for stem in _stems(deletion.file.path)[:2] for each in by_stem.get(stem, ()))
             if found := next((each for each in named if each not in taken and self._is_named(each, deletion)), None):
                 taken.add(found)
-                yield Replacement(deletion.file, found)
+                yield FileReplacement(deletion.file, found)
             else:
                 unpaired.append(deletion)
 
         yield from self._nameless(unpaired, [each for each in self._created if each not in taken])
 
-    def _nameless(self, deletions: Sequence[_Deletion], created: Sequence[Version]) -> Iterator[Replacement]:
+    def _nameless(self, deletions: Sequence[_Deletion], created: Sequence[Version]) -> Iterator[FileReplacement]:
         """Pair deleted files with new ones of any name that have appeared with them in the same folder.
 
         A cipher adds about the same number of bytes to each file, and an upload that fits by chance does not.
@@ -168,7 +168,7 @@ class Pairing:
                 fitting = by_size.get((_folder(old.path), old.size + more), [])
                 if found := next(_near(fitting, deletion), None):
                     fitting.remove(found)
-                    yield Replacement(old, found)
+                    yield FileReplacement(old, found)
                     break
 
     def _is_named(self, new: Version, deletion: _Deletion) -> bool:

@@ -28,7 +28,7 @@ from threefold.postgres.wal.heap_counts import (
     RelationFile,
     SchemaSteps,
 )
-from threefold.recover.attack.log_evidence import Harm, RowChange
+from threefold.recover.attack.log_evidence import Harm, RowDamage
 
 _SECOND: Final = 10**6  # times are PostgreSQL's, in microseconds since 2000
 _MINUTE: Final = 60 * _SECOND
@@ -154,7 +154,7 @@ class HarmTally:
         table = _Table(database, 0, f"database {name}", is_save=False)
         self._found.append(_Found(at, at, harm, table, TableCounts(table.name, replaced=True)))
 
-    async def finish(self) -> tuple[Sequence[int], list[RowChange]]:
+    async def finish(self) -> tuple[Sequence[int], list[RowDamage]]:
         """Return the saves, in microseconds since 1970, and the mass changes. Call it at the end of the log."""
         for table in self._tables.values():
             self._end_encryption(table)
@@ -314,8 +314,8 @@ def _distinct(found: list[_Found]) -> list[_Found]:
     return runs + [each for each in edits if not any(run.first <= each.first <= run.last for run in runs)]
 
 
-def _change(found: list[_Found]) -> RowChange:
+def _change(found: list[_Found]) -> RowDamage:
     """Join the changes of tables that begin with the same transaction. The worst harm describes them."""
     harm = min((each.harm for each in found), key=list(Harm).index)
     text = describe_tables([each.counts for each in found if each.harm is harm])
-    return RowChange(to_datetime(found[0].first), harm, text)
+    return RowDamage(to_datetime(found[0].first), harm, text)

@@ -17,14 +17,14 @@ from collections.abc import Iterable, Mapping
 from typing import Final, TypeVar
 
 from threefold.protect.files.reporting.gaps import MassChange
-from threefold.storage.files.content import Content, Outcome, outcome_of
+from threefold.storage.files.content import FileContent, Outcome, outcome_of
 from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.replacements import (
     AT_ONCE_US,
     MIN_DAMAGED_FILES,
     RUN_US,
     FileChange,
-    Replacement,
+    FileReplacement,
     replacements,
 )
 
@@ -45,8 +45,8 @@ class EncryptionDetector:
         self.found: MassChange | None = None
         self._created: dict[bytes, FileChange] = {}  # these four are by path
         self._deleted: dict[bytes, FileChange] = {}
-        self._replaced: dict[bytes, Replacement] = {}
-        self._suspects: dict[bytes, tuple[Replacement, Content]] = {}
+        self._replaced: dict[bytes, FileReplacement] = {}
+        self._suspects: dict[bytes, tuple[FileReplacement, FileContent]] = {}
         self._damaged_us: dict[bytes, int] = {}  # by the earlier path
         self._may_pair = False
         self._last_deletion_us = 0
@@ -77,9 +77,9 @@ class EncryptionDetector:
             self._add_created(after)
         original = self._replaced[after.path].before if after.path in self._replaced else before
         if original.size:
-            _keep(self._replaced, after.path, Replacement(original, after))
+            _keep(self._replaced, after.path, FileReplacement(original, after))
 
-    def sample(self) -> list[Replacement]:
+    def sample(self) -> list[FileReplacement]:
         """Remove and return replacements to look at. A new file that has moved since has its present path."""
         if self._may_pair:
             deleted = _both_ends(list(self._deleted.values()), _SAMPLE_FILES)
@@ -92,13 +92,13 @@ class EncryptionDetector:
         paths = _both_ends([path for path, each in self._replaced.items() if each.after.size], _SAMPLE_FILES)
         taken = [self._replaced.pop(path) for path in paths]
         arrived = {after.data: after for _, after in self._created.values()} if taken else {}
-        return [Replacement(before, arrived.get(after.data, after)) for before, after in taken]
+        return [FileReplacement(before, arrived.get(after.data, after)) for before, after in taken]
 
-    def sift(self, sample: Iterable[Replacement], contents: Mapping[bytes, Content]) -> None:
+    def sift(self, sample: Iterable[FileReplacement], contents: Mapping[bytes, FileContent]) -> None:
         """Keep the replacements whose new content would be damage if the earlier one was not random."""
         for each in sample:
             after = contents.get(each.after.data)
-            if after and outcome_of(Content(each.before.size, after.type or b"any"), after) is Outcome.DAMAGED:
+            if after and outcome_of(FileContent(each.before.size, after.type or b"any"), after) is Outcome.DAMAGED:
                 first, _ = self._suspects.get(each.before.path, (each, after))
                 _keep(self._suspects, each.before.path, (first._replace(after=each.after), after))
 
@@ -108,7 +108,7 @@ class EncryptionDetector:
             return []
         return _both_ends([each.before for each, _ in self._suspects.values()], _WANTED_FILES)
 
-    def judge(self, wanted: Iterable[Version], contents: Mapping[bytes, Content], files: int) -> None:
+    def judge(self, wanted: Iterable[Version], contents: Mapping[bytes, FileContent], files: int) -> None:
         """Decide on the suspects with these earlier versions. One whose content is lost shows nothing."""
         for before in wanted:
             replacement, after = self._suspects.pop(before.path)

@@ -18,7 +18,7 @@ from threefold.protect.files.sources.path_changes import PathChange
 from threefold.protect.files.storing.batch import ReadContext, chunks_from, time_of_change
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.content import Content, content_of
+from threefold.storage.files.content import FileContent, content_of
 from threefold.storage.files.content_reader import ContentReader
 from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.replacements import FileChange
@@ -85,7 +85,7 @@ class EncryptionWatch:
         changed_us = time_of_change(change.stamp, version, previous, (), ahead_us=self._primary.ahead_us, now_us=now_us)
         return FileChange(previous, version._replace(changed_us=changed_us))
 
-    def _present(self, versions: Iterable[Version]) -> dict[bytes, Content]:
+    def _present(self, versions: Iterable[Version]) -> dict[bytes, FileContent]:
         """Describe the files that are at the paths of these versions now. Blocks."""
         contents = {}
         for version in versions:
