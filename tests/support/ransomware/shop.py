@@ -57,10 +57,10 @@ class Shop:
         return {each.name: each.read_bytes() for each in (self.here.place / "uploads").iterdir()}
 
     async def encrypt(self) -> None:
-        """Overwrites each file, and then makes a save that waits until they are stored."""
+        """Overwrites each file, and then each row. That save waits until the files are stored."""
         for name, content in self.files().items():
             (self.here.place / "uploads" / name).write_bytes(os.urandom(len(content)))
-        await self.primary.sql("UPDATE attachments SET name = name WHERE name = 'last'")
+        await self.primary.sql("UPDATE attachments SET name = md5(name)")
 
     async def delete_with_the_sites_keys(self, prefix: str) -> None:
         for store in map(open_store, store_configs(load(self.here.place / "old/threefold.toml"))):

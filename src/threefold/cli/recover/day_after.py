@@ -72,8 +72,11 @@ class DayAfter:
         self._asking = Dialogue() if given.as_json else dialogue_of_process()  # for what --yes cannot answer
         self._dialogue = Dialogue() if given.yes else self._asking
         self._as_of = given.as_of
+        has_time = bool(given.as_of and as_of_time(given.as_of))
+        if has_time and given.attack is False:
+            raise BadInput("cannot use --no-attack with --as-of TIME", hint="to recover an earlier time, use --to TIME")
         has_begun = given.attack is None and self._keys.exists()
-        self._is_attack = bool(given.attack or has_begun or (given.as_of and as_of_time(given.as_of)))
+        self._is_attack = bool(given.attack or has_begun or has_time)
 
     @cached_property
     def _request(self) -> FromStoresChoices:

@@ -18,7 +18,7 @@ from threefold.host.init.for_database.store_choice import asked_credential
 from threefold.host.init.from_stores.given import GivenStore, given_stores
 from threefold.host.init.from_stores.later_stores import later_stores
 from threefold.host.init.key_reach import public_key_of
-from threefold.host.init.lock_out import KeyState, LockOut, StoreAccess
+from threefold.host.init.lock_out import KeyState, LockOut, StoreKeys
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.output.words import together
 from threefold.settings.no_credentials import store_argument, variable_of
@@ -92,11 +92,16 @@ class LockOutDialog:
                 f"the data is recovered, but not protected: the attacker is not locked out of {names} yet",
                 hint="\n".join(["do this, and repeat the command:", *self._steps(left)]),
             )
+        for given in (each.given for each in self.lock_out.members):
+            if given.secret is None and not given.store.kind.has_keeper:
+                self._output.warn(
+                    f"the recovery file has no key of {given.name}, so make sure that its old one is revoked"
+                )
 
-    def _in_state(self, *states: KeyState) -> list[StoreAccess]:
+    def _in_state(self, *states: KeyState) -> list[StoreKeys]:
         return [each for each in self.lock_out.members if each.state in states]
 
-    def _replace(self, name: str | None, access: StoreAccess) -> None:
+    def _replace(self, name: str | None, access: StoreKeys) -> None:
         self.lock_out.members = [access if each.given.name == name else each for each in self.lock_out.members]
 
     def _get_bucket_key(self, given: GivenStore, dialogue: Dialogue) -> bool:
@@ -130,7 +135,7 @@ class LockOutDialog:
                 self._dialogue.say("; ".join(filter(None, (error.message, error.hint))))
                 continue
             if given.store.folder is None:
-                self._replace(lost.name, StoreAccess(given))
+                self._replace(lost.name, StoreKeys(given))
                 return
 
     def _argument(self, address: str) -> str:
@@ -144,17 +149,17 @@ class LockOutDialog:
         self.lock_out.make_ssh_key()
         return f"{public_key_of((self.lock_out.with_new_key(server) or server).config())} threefold"
 
-    def _command(self, access: StoreAccess) -> str | None:
+    def _command(self, access: StoreKeys) -> str | None:
         """Return the line for a server with threefold-sftp."""
         given = access.given
         is_rented = given.store.kind.has_keeper and access.has_program
         return lock_out_command(given.store, self._public_key(given)) if is_rented else None
 
-    def _facts(self, access: StoreAccess) -> dict[str, Any]:
+    def _facts(self, access: StoreKeys) -> dict[str, Any]:
         command = None if access.state is KeyState.LOCKED else self._command(access)
         return {"name": access.given.name, "url": access.given.store.url, "state": access.state, "command": command}
 
-    def _steps(self, stores: Sequence[StoreAccess]) -> Iterator[str]:
+    def _steps(self, stores: Sequence[StoreKeys]) -> Iterator[str]:
         """Yield the user's steps for these stores. An indented line is to be copied."""
         hosts_by_command: dict[str, list[str]] = {}
         others = []
@@ -171,10 +176,10 @@ class LockOutDialog:
         for store in self._doubted:
             yield f"{_news(store)}. It is sent nothing. Only if it is your own, add:"
             yield f"  --store {shlex.quote(self._argument(store_argument(store)))}"
-            if command := self._command(StoreAccess(GivenStore(store))):
+            if command := self._command(StoreKeys(GivenStore(store))):
                 yield from (f"and run on {store.host}:", f"  {command}")
 
-    def _other_steps(self, access: StoreAccess) -> Iterator[str]:
+    def _other_steps(self, access: StoreKeys) -> Iterator[str]:
         """Yield the steps for a silent store, a plain SFTP server or a bucket."""
         given = access.given
         if access.state is KeyState.SILENT:

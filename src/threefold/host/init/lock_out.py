@@ -49,7 +49,7 @@ class KeyState(StrEnum):
 
 
 @dataclass(slots=True)
-class StoreAccess:
+class StoreKeys:
     """One store, and what its last test has shown. ``given`` has the key with which the system has used it."""
 
     given: GivenStore
@@ -70,7 +70,7 @@ class LockOut:
         self._system = system
         self._stolen = [each for each in stolen if each.secret and not each.store.folder]
         self._disks = [each for each in given if each.store.folder]
-        self._known = {each.name: StoreAccess(each) for each in given if not each.store.folder}
+        self._known = {each.name: StoreKeys(each) for each in given if not each.store.folder}
         self.members = list(self._known.values())
 
     def follow(self, settings: Settings) -> None:
@@ -81,9 +81,9 @@ class LockOut:
         ]
         self.members = [self.access_to(each) for each in addresses]
 
-    def access_to(self, store: Store) -> StoreAccess:
+    def access_to(self, store: Store) -> StoreKeys:
         """Return the known store of this name, or else this one."""
-        return self._known.setdefault(store.name, StoreAccess(GivenStore(store, is_named=True, lacks_key=True)))
+        return self._known.setdefault(store.name, StoreKeys(GivenStore(store, is_named=True, lacks_key=True)))
 
     def logins(self) -> list[GivenStore]:
         """Return the tested stores, each with the key that works. One that has refused its key is not tried again."""
@@ -137,11 +137,11 @@ class LockOut:
             return replace(given, lacks_key=False, **json.loads((self.folder / f"{given.name}.json").read_text()))
         return None
 
-    async def test(self, stores: Sequence[StoreAccess]) -> None:
+    async def test(self, stores: Sequence[StoreKeys]) -> None:
         """Log in to each store that is not locked yet. Call it rarely: servers ban an address after a few refusals."""
         await asyncio.gather(*(self._test(each) for each in stores if each.state is not KeyState.LOCKED))
 
-    async def _test(self, access: StoreAccess) -> None:
+    async def _test(self, access: StoreKeys) -> None:
         new = self.with_new_key(access.given)
         takes_new = await is_accepted(new.config(self._system)) if new else False
         access.working = new if takes_new is True else None
