@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
+import shlex
 import shutil
 import signal
 import sys
@@ -26,9 +27,12 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster
 from tests.support.processes import Process
 from tests.support.ransomware.shop import Shop, shop
-from tests.support.sites.lost_site import PASSPHRASE, RUNNING
+from tests.support.sites.lost_site import PASSPHRASE, RUNNING, machine, until_stores_agree
 from tests.support.storage.sftp_servers import openssh
 from tests.support.waiting import midday_zone, until
+from threefold.host.init.create import create_home, random_ports
+from threefold.host.systemd.database_service import stop_server
+from threefold.kernel.clock import SystemClock
 from threefold.postgres.server.process import Server
 from threefold.recover.folder.marker import read_marker
 from threefold.settings.sections.sections import load
@@ -169,6 +173,14 @@ async def test_without_a_terminal_it_names_the_steps_left_and_continues(shop: Sh
             steps = (await here.run("up", "dr", code=3))["hint"]
             assert f"--store '{joined.url}?name=S2" in steps
 
+            # Without the early time, S4 is a member that only the file lacks.
+            other = ["--attack", "--folder", "other", "--into", "other-data", "--yes", "--json"]
+            newest = here.start("recover", "crm.recovery", *other, environment=OPENS)
+            await newest.wait_for_output('"lock_out"')
+            newest.kill()
+            stores = lines_of(newest, "lock_out")[0]["stores"]
+            assert {each["name"]: bool(each["command"]) for each in stores} == {"S1": True, "S4": True, "S3": False}
+
             # It is the user's own. S1 is lost meanwhile, and the bucket still takes the stolen key.
             for server in (joined, spare):
                 server.allow_only(public_key)
@@ -197,7 +209,7 @@ async def test_without_a_terminal_it_names_the_steps_left_and_continues(shop: Sh
             database.server.kill()
     result, protection, *_ = lines_of(last, "result")
     assert result["passphrase"] == (place / "dr2/new-passphrase").read_text().strip()
-    assert result["next_steps"][0].startswith("Do not start the application yet")
+    assert any(each.startswith("Do not start the application yet") for each in result["next_steps"])
     assert protection["protected"], protection
     servers = [each.url.partition("/after-")[0] for each in load(place / "dr2/threefold.toml").store]
     assert servers == [spare.url, joined.url, "s3://crm-dr/threefold"]
@@ -241,3 +253,21 @@ async def test_the_data_alone_shows_the_attack_and_keys_may_be_replaced_already(
         run.signal(signal.SIGTERM)
         await run.ended()
         database.server.kill()
+
+
+async def test_the_included_crm_on_its_own_disks_ends_with_the_single_steps(place: Path) -> None:
+    async with machine(place, stores=0) as here:
+        await asyncio.to_thread(create_home, place / "old", passphrase=PASSPHRASE, ports=random_ports())
+        async with here.up("old"):
+            await until_stores_agree(place / "old/threefold.toml")
+            await here.run("keys", "sheet")
+        options = ["--attack", "--into", "data", "--port", str(free_port()), "--yes"]
+        try:
+            done = await here.run("recover", "old/crm.recovery", *options, **OPENS)
+            assert "protects nothing" in (await here.run("up", "dr", code=3))["error"]
+            (step,) = (each for each in done["next_steps"] if "--after-attack" in each)
+            init = shlex.split(step.partition(":  threefold ")[2])
+            init = [each.replace("NEW_FOLDER", f"disk{number}") for number, each in enumerate(init)]
+            assert (await here.run(*init))["passphrase"]
+        finally:
+            await stop_server(place / "data", SystemClock())

@@ -195,6 +195,13 @@ async def test_an_outdated_file_or_sheet_leads_to_the_new_store_before_a_single_
         assert (code, "without S1" in screen, "has replaced S2" in unwrapped(screen)) == (0, True, True)
         assert postmaster_of(place / "data") is None
 
+        # After an attack, stores that keep nothing are read as they are, and the old keys protect nothing.
+        site.rented[0].start()
+        left = await here.run("recover", site.file, *options, "--attack", "--yes", code=3, **OPENS)
+        await site.check("a", "b")
+        assert "(S1), change the user's password, and allow only this SSH key" in left["hint"]
+        assert "protects nothing" in (await here.run("up", "dr", code=3))["error"]
+
 
 async def test_a_repeated_command_neither_uses_an_outdated_database_nor_deletes_a_used_folder(place: Path) -> None:
     async with _protected_site(place) as (site, _):
