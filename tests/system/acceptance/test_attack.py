@@ -46,11 +46,11 @@ async def test_a_new_machine_gets_the_state_before_the_files_were_encrypted(shop
     assert "--name crm" in (await here.run(*init, "--name", "crn", code=2, **shop.secrets))["hint"]
     refused = await here.run(*init, code=3, **shop.secrets)
     traces = traces_in(refused["output"])
-    assert [each["kind"] for each in traces["traces"]] == ["removed"]
+    assert [each["kind"] for each in traces["traces"]] == ["erasure_added", "removed"]
     assert f"--as-of {traces['proposed']}" in refused["hint"]
     assert not (place / "dr").exists()
 
-    said = " ".join((await here.run(*init, "--as-of", traces["proposed"], **shop.secrets))["output"].split())
+    said = " ".join((await here.run(*init, "--as-of", traces["traces"][0]["at"], **shop.secrets))["output"].split())
     assert "1 erasure after that time" in said
     assert "a later crm, under s3://crm-dr/threefold/after-2027-01-04;" in said
     assert "another time" in (await here.run(*init, "--as-of", "now", code=2, **shop.secrets))["error"]

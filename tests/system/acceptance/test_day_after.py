@@ -38,7 +38,7 @@ from threefold.recover.folder.marker import read_marker
 from threefold.settings.sections.sections import load
 
 __all__ = ["place", "shop"]  # fixtures
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
+pytestmark = pytest.mark.slow
 OPENS = {"THREEFOLD_PASSPHRASE": PASSPHRASE, "PGPASSWORD": PASSWORD}
 LINE = re.compile(
     r"sudo threefold-sftp install \S+ --key '(ssh-ed25519 \S+ threefold)' && sudo threefold-sftp hold \S+"
@@ -258,7 +258,7 @@ async def test_the_data_alone_shows_the_attack_and_keys_may_be_replaced_already(
 async def test_the_included_crm_on_its_own_disks_ends_with_the_single_steps(place: Path) -> None:
     async with machine(place, stores=0) as here:
         await asyncio.to_thread(create_home, place / "old", passphrase=PASSPHRASE, ports=random_ports())
-        async with here.up("old"):
+        async with here.up("old", until="The CRM is at"):
             await until_stores_agree(place / "old/threefold.toml")
             await here.run("keys", "sheet")
         options = ["--attack", "--into", "data", "--port", str(free_port()), "--yes"]

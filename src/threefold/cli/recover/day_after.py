@@ -157,7 +157,7 @@ class DayAfter:
         self._is_attack = True
 
     def distrust_additions(self, first_damage: datetime | None, settings: Settings) -> None:
-        """Raise ReadAgain if a key, a setting or a succession has followed the first damage, and no time is given."""
+        """Raise ReadAgain if an addition, such as a key, has followed the first damage, and no time is given."""
         if first_damage is None or self.search is None or self._given.as_of or self._given.attack is False:
             return
         end = settings.system.as_of or SystemClock().now()
@@ -168,7 +168,7 @@ class DayAfter:
             self._as_of = iso_milliseconds(min(later))
             self._is_attack = True
             self._output.warn(
-                "Threefold's keys, settings or servers were changed after the first damage, probably by the attacker. "
+                "Threefold's keys, settings or records were changed after the first damage, probably by the attacker. "
                 f"So the stores are read as they were at {self._as_of}. If that was your own work, give a later --as-of"
             )
             raise ReadAgain

@@ -29,6 +29,7 @@ _WORDS: Final = {
     Sign.SETTINGS_CHANGED: "Threefold's settings were changed",
     Sign.SUCCESSION_ADDED: "another server was made production",
     Sign.STORE_REPLACED: "a store was replaced",
+    Sign.ERASURE_ADDED: "a person's data was erased in the CRM",
 }
 
 
@@ -64,7 +65,7 @@ async def showing_traces(
     if traces and not (chosen and chosen <= traces.proposed):
         _show(traces, output, is_chosen=chosen is not None)
     if chosen:
-        if later := sum(each > chosen for each in search.erasures):
+        if later := sum(each.sign is Sign.ERASURE_ADDED and each.at >= chosen for each in search.additions):
             output.warn(f"the CRM's ledger has {plural(later, 'erasure')} after that time; erase those people again")
         with _naming_earlier_time(chosen):
             yield search

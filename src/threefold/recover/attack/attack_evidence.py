@@ -21,7 +21,6 @@ from threefold.recover.attack.attack_traces import (
     additions,
     by_common_clock,
     find_traces,
-    first_arrivals,
     wrong_clocks,
 )
 from threefold.recover.attack.unhide.signs import LAST_RUN, POSITION_BYTES, position_after, systems_in
@@ -39,8 +38,7 @@ if TYPE_CHECKING:
     from threefold.storage.stores.sftp.kept import KeptVersions
 
 T = TypeVar("T")
-_ERASURES: Final = "documents/erasures/"
-_FOLDERS: Final = ("epochs/", "snapshots/", "packs/", "files/packs/", "files/manifests/", _ERASURES, *ADDITIONS)
+_FOLDERS: Final = ("epochs/", "snapshots/", "packs/", "files/packs/", "files/manifests/", *ADDITIONS)
 # A bucket cannot leave out old versions by their time, and these folders have a key for each save.
 _MAX_BUCKET_KEYS: Final = {"files/journal/": 10_000, "log/": 10_000}
 _TIMEOUT_S: Final = 60.0
@@ -55,7 +53,6 @@ class TraceSearch:
     traces: Traces | None
     failed: Sequence[str]
     complete_since: Mapping[str, datetime]  # by store; see `AttackEvidence`
-    erasures: Sequence[datetime]  # when each entry of the CRM's erasure ledger arrived
     additions: Sequence[Trace]  # also without traces
     wrong_clocks: Mapping[str, timedelta]  # by store, how far it is ahead
 
@@ -152,7 +149,6 @@ async def search_for_traces(configs: Sequence[StoreConfig]) -> TraceSearch:
             find_traces(found),
             failed=[each.store for each in keeping if each.store not in entries],
             complete_since={each.store: each.complete_since for each in keeping if each.complete_since},
-            erasures=[each.at for each in first_arrivals(found) if each.key.startswith(_ERASURES)],
             additions=additions(found),
             wrong_clocks=clocks,
         )

@@ -32,6 +32,7 @@ class Sign(StrEnum):
     SETTINGS_CHANGED = "settings_changed"
     SUCCESSION_ADDED = "succession_added"
     STORE_REPLACED = "store_replaced"
+    ERASURE_ADDED = "erasure_added"
 
 
 _DAMAGE: Final = frozenset({Sign.REMOVED, Sign.REPLACED})
@@ -41,6 +42,7 @@ ADDITIONS: Final = {
     "documents/configuration/": Sign.SETTINGS_CHANGED,
     "documents/successions/": Sign.SUCCESSION_ADDED,
     "members/": Sign.STORE_REPLACED,
+    "documents/erasures/": Sign.ERASURE_ADDED,
 }
 _NEVER_DELETED: Final = ("epochs/", "log/")  # the evidence has only entries that no segment covers
 _PRUNED: Final = ("wal/", "packs/", "files/")
@@ -119,7 +121,7 @@ def find_traces(evidence: Sequence[AttackEvidence]) -> Traces | None:
 
 
 def additions(evidence: Sequence[AttackEvidence]) -> list[Trace]:
-    """Return each key, version of the settings, succession and replacement of a store that followed the set-up."""
+    """Return each key, version of the settings, succession, replaced store and erasure since the set-up."""
     arrivals = first_arrivals(evidence)
     # The first key and settings precede the oldest snapshot.
     set_up = next((each.at for each in arrivals if each.key.startswith("snapshots/")), None)
