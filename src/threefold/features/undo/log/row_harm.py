@@ -172,7 +172,7 @@ class HarmTally:
         return self._saves, [_change(found) for _, found in sorted(by_start.items())]
 
     def _is_small(self, found: _Found) -> bool:
-        """Decide whether so few rows were deleted that only other damage at that time tells it from a clean-up."""
+        """Decide whether so few rows were deleted that this may be a clean-up, unless other damage is near."""
         return found.harm is Harm.DESTROYED and 0 < found.counts.deleted < self._rules.table_rows
 
     def _table(self, database: int, oid: int) -> _Table:
@@ -194,7 +194,7 @@ class HarmTally:
         if counts.encrypted:
             if table.encryption and at - table.encryption.times[-1] > _MAX_PAUSE:
                 self._end_encryption(table)
-            # An application that always replaces a text by a hash does that to rows that it has written meanwhile.
+            # An application that always replaces a text by a hash does that to rows that are newer than the run.
             if table.encryption is None or counts.encrypted > 1 or precedes(counts.writer, table.encryption.xid):
                 table.encryption = table.encryption or _Run(transaction.xid, table.added)
                 table.encryption.add(at, min(counts.encrypted, counts.updated + counts.deleted))
@@ -254,7 +254,7 @@ class HarmTally:
             self._remove(table, rows, transaction).replaced = True
 
     async def _compare_with_snapshot(self, table: _Table, counts: FileCounts, at: int) -> None:
-        """Judge a table that was written anew, whose old rows the log lacks. A row usually begins with its key."""
+        """Judge a table that was rewritten, whose old rows the log lacks. A row usually begins with its key."""
         old = {row[:4]: row for row in await self._names.first_rows(table.database, table.oid)}
         encrypted = sum(was_encrypted(old.get(row[:4], b""), row) for row in counts.first_rows)
         if 2 * encrypted > len(counts.first_rows) and not self._rules.ignores(table.name):
