@@ -10,7 +10,7 @@ from contextlib import suppress
 import pytest
 
 from tests.support.waiting import processor_budget
-from threefold.features.managed_database.rows.pgoutput import Decoder, PublishedChange
+from threefold.features.managed_database.rows.pgoutput import Decoder, RowChange
 from threefold.features.managed_database.rows.slot_changes import ChangeTarget
 from threefold.kernel.errors import Damaged
 
@@ -78,7 +78,7 @@ def test_a_damaged_stream_gives_statements_or_a_named_error(seed: int) -> None:
         for message in chance.choices(_MESSAGES, k=6):
             with suppress(Damaged):
                 for each in decoder.decode(_damaged(chance, message) if chance.random() < 0.7 else message):
-                    decoded += isinstance(each, PublishedChange) and bool(target.statement(each))
+                    decoded += isinstance(each, RowChange) and bool(target.statement(each))
     assert decoded > 1000
 
 

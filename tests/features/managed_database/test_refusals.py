@@ -8,7 +8,7 @@ import pytest
 from tests.support.postgres.cluster import cluster
 from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, managed_site
 from tests.support.postgres.releases import RELEASES
-from threefold.features.managed_database.rows.pgoutput import PublishedChange, SentColumn, SentTable
+from threefold.features.managed_database.rows.pgoutput import RowChange, SentColumn, SentTable
 from threefold.features.managed_database.rows.slot_changes import ChangeTarget
 
 _GENERATED_KEY = """
@@ -20,7 +20,7 @@ INSERT INTO people VALUES (1, 'Ada'), (1, 'Bob')"""
 async def test_a_change_applies_only_to_the_row_that_its_key_identifies() -> None:
     def delete(key: dict[str, str | None], *, full: bool = False) -> str:
         table = SentTable(1, "public", "t", tuple(SentColumn(name in key, name, 0, -1) for name in "ab"), full)
-        return ChangeTarget("t", {"a": "="}).statement(PublishedChange(table, "delete", key, {}))
+        return ChangeTarget("t", {"a": "="}).statement(RowChange(table, "delete", key, {}))
 
     async with cluster(18) as server:
         await server.sql("CREATE TABLE t (a numeric, b json); INSERT INTO t VALUES (1.0), (1.00), (1.00), (2)")

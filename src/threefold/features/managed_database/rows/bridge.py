@@ -22,7 +22,7 @@ import psycopg
 from threefold.features.managed_database import copy_state, table_catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_state import TrackedTable
-from threefold.features.managed_database.rows.pgoutput import PublishedChange, SentColumn, SentCommit, SentTable
+from threefold.features.managed_database.rows.pgoutput import RowChange, SentColumn, SentCommit, SentTable
 from threefold.features.managed_database.rows.slot_changes import ChangeTarget, StatementBatch, peek, target_of
 from threefold.features.managed_database.schema import alterations
 from threefold.features.managed_database.schema.alterations import add_column, rename_table
@@ -159,9 +159,9 @@ class _Bridge:
         self._failed: set[int] = set()  # the later changes of these tables are kept too, in their order
         self._batch = StatementBatch()
 
-    async def add(self, message: SentTable | PublishedChange) -> None:
+    async def add(self, message: SentTable | RowChange) -> None:
         """Take the stream's next message: queue a row's change, or alter a table to fit its new description."""
-        if isinstance(message, PublishedChange):
+        if isinstance(message, RowChange):
             if self._batch.add(message):
                 await self.flush()
         elif table := self._tracked.get(message.oid):
@@ -177,7 +177,7 @@ class _Bridge:
             for change in changes:
                 await self._apply(change)
 
-    async def _statement(self, change: PublishedChange) -> str:
+    async def _statement(self, change: RowChange) -> str:
         """Return the SQL that applies a change to its table on the copy.
 
         If the table is unknown or has rejected an earlier change, the SQL keeps the change in
@@ -192,7 +192,7 @@ class _Bridge:
             self._targets[oid] = await target_of(self._copy, self._tracked[oid].local_oid)
         return self._targets[oid].statement(change)
 
-    async def _apply(self, change: PublishedChange) -> None:
+    async def _apply(self, change: RowChange) -> None:
         """Apply a single change, and remove the constraints that reject it, or else keep it as unapplied.
 
         A table that rejects the change becomes pending.

@@ -14,7 +14,7 @@ from hashlib import sha256
 from typing import Final
 
 from threefold.features.managed_database.copy_state import TrackedTable
-from threefold.features.managed_database.rows.pgoutput import PublishedChange, SentTable, Values
+from threefold.features.managed_database.rows.pgoutput import RowChange, SentTable, Values
 from threefold.features.managed_database.rows.source_snapshot import SourceSnapshot, TableChanging, locked
 from threefold.features.managed_database.source_session import SourceSession
 from threefold.features.managed_database.subscription import Subscription
@@ -48,7 +48,7 @@ class _Touched:
     moved: set[int] = field(default_factory=set)  # inserted or deleted
     comparable: bool = True
 
-    def add(self, change: PublishedChange) -> None:
+    def add(self, change: RowChange) -> None:
         """Note the row of a change as updated, or as moved if it was inserted, deleted or got another key."""
         self.table = self.table or change.table
         too_many = len(self.updated) + len(self.moved) > _MAX_TOUCHED_ROWS

@@ -37,7 +37,7 @@ class SentTable:
 
 
 @dataclass(frozen=True, slots=True)
-class PublishedChange:
+class RowChange:
     """One insert, update or deletion of a row, or the truncation of a table.
 
     ``key`` is the row's replica identity before the change. ``new`` is the row afterwards, without the large values
@@ -62,7 +62,7 @@ class SentCommit:
     end: Lsn
 
 
-Message = SentTable | PublishedChange | SentCommit
+Message = SentTable | RowChange | SentCommit
 
 
 def _invalid(reason: str) -> Damaged:
@@ -156,7 +156,7 @@ class Decoder:
                 return [self._change(reader, "delete", {b"K", b"O"})]
             case b"T":
                 count, _options = reader.number(4), reader.number(1)
-                return [PublishedChange(self._described(reader), "truncate", {}, {}) for _ in range(count)]
+                return [RowChange(self._described(reader), "truncate", {}, {}) for _ in range(count)]
             case b"C":
                 _flags, _start, end, _time = (reader.number(size) for size in (1, 8, 8, 8))
                 return [SentCommit(Lsn(end))]
@@ -179,7 +179,7 @@ class Decoder:
             raise _invalid(f"table {oid} was not described")
         return self._tables[oid]
 
-    def _change(self, reader: _Reader, action: str, layouts: set[bytes]) -> PublishedChange:
+    def _change(self, reader: _Reader, action: str, layouts: set[bytes]) -> RowChange:
         """Decode the body of an insert, an update or a deletion.
 
         ``layouts`` has the sequences of rows that the action may have: K is the old key, O the old row, and N the new
@@ -193,4 +193,4 @@ class Decoder:
                 raise _invalid(f"unexpected rows {layout!r} for the action {action}")
             rows.append(reader.values(table))
         key = {each.name: rows[0][each.name] for each in table.columns if each.is_key and each.name in rows[0]}
-        return PublishedChange(table, action, key, {} if action == "delete" else rows[-1])
+        return RowChange(table, action, key, {} if action == "delete" else rows[-1])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 
-from threefold.features.managed_database.rows.pgoutput import Decoder, Message, PublishedChange
+from threefold.features.managed_database.rows.pgoutput import Decoder, Message, RowChange
 from threefold.features.managed_database.source_session import SourceSession
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.sql_text import identifier, literal
@@ -51,7 +51,7 @@ class ChangeTarget:
     equality: dict[str, str]  # the operator for each column of its unique indexes
     unassignable: Sequence[str] = ()  # GENERATED ALWAYS AS IDENTITY
 
-    def statement(self, change: PublishedChange) -> str:
+    def statement(self, change: RowChange) -> str:
         """Return the SQL that applies one change of the stream to this table.
 
         It is empty for an update that has nothing to assign or check.
@@ -78,7 +78,7 @@ class ChangeTarget:
         )
         return checks + (f"UPDATE ONLY {self.name} SET {assignments} {where}" if assignments else "")
 
-    def _where(self, change: PublishedChange) -> str:
+    def _where(self, change: RowChange) -> str:
         """Return the WHERE clause that selects the one row which an update or a deletion changes.
 
         The statement fails if a key matches several rows, which can happen because the stream omits the generated
@@ -124,16 +124,16 @@ class StatementBatch:
     """Changes that are sent in one query."""
 
     def __init__(self) -> None:
-        self._changes: list[PublishedChange] = []
+        self._changes: list[RowChange] = []
         self._size = 0
 
-    def add(self, change: PublishedChange) -> bool:
+    def add(self, change: RowChange) -> bool:
         """Add a change, and return whether the batch is full and should be sent."""
         self._changes.append(change)
         self._size += sum(len(value or "") for value in (*change.key.values(), *change.new.values()))
         return len(self._changes) >= 500 or self._size >= 2**22
 
-    def take(self) -> list[PublishedChange]:
+    def take(self) -> list[RowChange]:
         """Return the collected changes in their order, and empty the batch."""
         taken, self._changes, self._size = self._changes, [], 0
         return taken

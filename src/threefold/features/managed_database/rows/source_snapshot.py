@@ -15,7 +15,7 @@ import psycopg
 from threefold.features.managed_database import table_catalog
 from threefold.features.managed_database.config import SourceConfig
 from threefold.features.managed_database.copy_state import TrackedTable
-from threefold.features.managed_database.rows.pgoutput import PublishedChange
+from threefold.features.managed_database.rows.pgoutput import RowChange
 from threefold.features.managed_database.rows.slot_changes import peek
 from threefold.features.managed_database.source_session import SourceSession, on_source, yielding
 from threefold.kernel.clock import Clock
@@ -45,7 +45,7 @@ class SourceSnapshot:
     slot: str
     clock: Clock
 
-    async def changes(self, up_to: Lsn, table_oid: int = 0) -> AsyncIterator[PublishedChange]:
+    async def changes(self, up_to: Lsn, table_oid: int = 0) -> AsyncIterator[RowChange]:
         """Yield the changes of rows that the snapshot lacks, up to the transaction that ends at ``up_to``.
 
         With ``table_oid``, it yields only those of that table.
@@ -53,7 +53,7 @@ class SourceSnapshot:
         if up_to:
             publication = self.config.publication
             async for message in peek(self.session, self.slot, publication, up_to=up_to, table_oid=table_oid):
-                if isinstance(message, PublishedChange) and table_oid in {0, message.table.oid}:
+                if isinstance(message, RowChange) and table_oid in {0, message.table.oid}:
                     yield message
 
     @asynccontextmanager
