@@ -37,7 +37,9 @@ def test_the_database_goes_back_to_before_the_first_damage_in_files_or_rows() ->
     assert propose(damage()).proposed[:3] == (NOON, None, 30)
     assert propose(damage((-10, Harm.DESTROYED))).proposed.before == at(-10)
     assert propose(damage((-170, Harm.RANDOM))).proposed.before == at(-170)
-    assert propose(damage((5, Harm.RANDOM), files=0, stores_until=at(30))).proposed.before == at(5)
+    assert propose(damage((5, Harm.DESTROYED), files=0, stores_until=at(30))).proposed.before == at(5)
+    only_rows = propose(damage((5, Harm.RANDOM), files=0))
+    assert (only_rows.proposed.before, only_rows.is_attack) == (at(5), True)
 
 
 def test_own_work_never_moves_the_proposal() -> None:
@@ -45,6 +47,11 @@ def test_own_work_never_moves_the_proposal() -> None:
     assert proposal.proposed.before == NOON
     assert [each.before for each in proposal.candidates] == [at(-170), at(-1), NOON, None]
     assert propose(damage((-1, Harm.EDITED), files=0, stores_until=at(30))).proposed.before is None
+    assert propose(damage(files=1, stores_until=at(30))).proposed.before is None
+
+    attacked = damage()
+    attacked.sets[0].files.insert(0, ChangedFile(Version(b"own.gpg"), microseconds(at(-120)), Outcome.DAMAGED))
+    assert propose(attacked).proposed.before == NOON
 
 
 def test_what_the_content_cannot_prove_leaves_out_no_save() -> None:

@@ -33,7 +33,7 @@ async def office(tmp_path, virtual_time) -> AsyncIterator[Office]:
 async def fill(office: Office, content=lambda number: b"letter %d " % number * 40, count=40) -> dict[str, bytes]:
     for number in range(count):
         office.write(f"old-{number}", content(number))
-    await office.wait(7200)
+    await office.let_pass(7200)
     return dict(office.good)
 
 
@@ -42,11 +42,13 @@ def encrypt(office: Office, names) -> None:
         (office.root / name).write_bytes(os.urandom(len(office.good[name])))
 
 
-async def examined(office: Office, rule=None, *, is_attacked=False) -> tuple[GoodVersions | None, dict[str, bytes]]:
-    await office.wait(1)
+async def examined(
+    office: Office, rule=None, *, is_attacked=False, accept=()
+) -> tuple[GoodVersions | None, dict[str, bytes]]:
+    await office.let_pass(1)
     async with open_catalogue(office.stores.another()) as catalogue:
         moment = catalogue.moment_at(None)
-        examination = SetExamination(catalogue, moment, rule, NoProgress())
+        examination = SetExamination(catalogue, moment, rule, NoProgress(), accept)
         await examine_sets([examination], office.primary.now_us() if is_attacked else None)
         if good := examination.good_versions():
             catalogue.correct(moment, good.corrections)
@@ -102,16 +104,50 @@ async def test_damage_that_was_repaired_no_longer_counts(office) -> None:
         (office.root / name).unlink()
     assert (await examined(office))[1] == before
 
-    await office.wait(3600)
+    await office.let_pass(3600)
     for name, content in before.items():
         office.write(name, content)
     assert (await examined(office))[0] is None
+    for name in list(before)[:6]:
+        office.delete(name)
+    assert (await examined(office))[0] is None
+
+
+async def test_a_file_that_an_application_encrypts_each_day_is_no_attack(office) -> None:
+    for name in list(await fill(office))[:8]:
+        encrypt(office, [name])
+        await office.let_pass(23 * 3600)
+    assert (await examined(office))[0] is None
+
+
+async def test_encryption_that_is_accepted_for_all_times_is_no_damage(office) -> None:
+    before = await fill(office)
+    encrypt(office, before)
+    assert (await examined(office, accept=["encrypted:*"]))[0] is None
+    assert (await examined(office, accept=["*", "mass-change:*", "encrypted:other@*"]))[1] == before
+
+
+async def test_an_applications_new_key_is_no_attack_once_people_have_worked_on(office) -> None:
+    encrypt(office, await fill(office, lambda _: os.urandom(3000)))
+    await office.let_pass(2 * 86400)
+    assert (await examined(office))[0].unclear.count == 40
+    await office.upload()
+    assert (await examined(office))[0] is None
+
+
+async def test_files_that_were_renamed_long_before_their_encryption_get_their_names_back(office) -> None:
+    before = await fill(office)
+    for number, name in enumerate(before):
+        office.move(name, f"x{number}")
+    await office.let_pass(600)
+    encrypt(office, office.good)
+    assert (await examined(office))[1].items() >= before.items()
 
 
 async def test_an_upload_with_the_attackers_ending_stays(office) -> None:
     names = list(await fill(office))
     office.write("earlier.zip", zipped(office.chance))
-    await office.wait(60)
+    await office.let_pass(60)
     for name in names[:20]:
         (office.root / f"{name}.zip").write_bytes(os.urandom(len(office.good[name])))
         (office.root / name).unlink()
@@ -139,5 +175,5 @@ async def test_an_accepted_change_is_good_unless_the_attacker_can_have_accepted_
     await office.restart(accept=[key])
     assert (await examined(office))[0] is None
     assert (await examined(office, is_attacked=True))[1] == before
-    await office.wait(3 * 86400)
+    await office.let_pass(3 * 86400)
     assert (await examined(office, is_attacked=True))[0] is None

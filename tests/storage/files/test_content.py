@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import bz2
 import gzip
 import lzma
@@ -27,6 +28,8 @@ def test_ciphertext_is_damaged(make) -> None:
         cipher = chance.randbytes(len(plain))
         for after in (cipher, cipher + chance.randbytes(512), b"Salted__" + cipher, bytes(len(plain))):
             assert outcome(plain, after) is Outcome.DAMAGED
+        assert outcome(plain, base64.encodebytes(cipher)) is outcome(plain, cipher.hex().encode()) is Outcome.DAMAGED
+        assert outcome(plain, b"7z\xbc\xaf\x27\x1c" + cipher[:-99]) is Outcome.UNCLEAR
         assert outcome(plain, cipher[:64] + plain[64:]) is Outcome.DAMAGED
         assert outcome(plain, cipher[:16] + plain[16:]) is not Outcome.GOOD
         assert outcome(plain, plain[:20] + cipher[20:]) is not Outcome.GOOD
@@ -50,6 +53,18 @@ def test_ordinary_edits_are_good() -> None:
     assert outcome(opaque, jpeg(chance)) is Outcome.GOOD
     assert outcome(b"", opaque) is Outcome.GOOD
     assert outcome(b"%PDF-1.4\n\0" + text[:600], b"%PDF-1.4\n\0" + text[:600] + opaque[:3000]) is not Outcome.DAMAGED
+
+
+def test_a_text_in_another_form_is_not_damaged() -> None:
+    note = "Call Mr Muller about the offer"
+    for after in (
+        note.encode("utf-16"),
+        note.replace("u", "ü").encode("cp1252"),
+        b'O:4:"Note":1:{s:7:"\0*\0text";i:1;}',
+    ):
+        assert outcome(note.encode(), after) is not Outcome.DAMAGED
+    picture = jpeg(Random(1))
+    assert outcome(picture, base64.b64encode(picture)) is not Outcome.DAMAGED
 
 
 def test_what_the_content_cannot_tell() -> None:

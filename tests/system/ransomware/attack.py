@@ -50,7 +50,7 @@ class Attack:
         office, plan = self.office, self.plan
         if plan.rows == "before":
             await self._damage_rows()
-            await office.wait(self.chance.choice([2, 600]))
+            await office.let_pass(self.chance.choice([2, 600]))
         waiting = sorted(office.good)
         self.chance.shuffle(waiting)
         count = max(int(len(waiting) * plan.share), 12)
@@ -58,7 +58,7 @@ class Attack:
             self.first_damage = self.first_damage or office.now
             await self._encrypt(waiting.pop(0))
             if plan.pause_s:
-                await office.wait(plan.pause_s)
+                await office.let_pass(plan.pause_s)
             if self.chance.random() < plan.load:
                 waiting.insert(self.chance.randrange(len(waiting) + 1), await office.upload())
             if plan.stores == "during" and done == count * 3 // 4:
@@ -77,12 +77,12 @@ class Attack:
 
     async def _empty_stores(self) -> None:
         office = self.office
-        await office.wait(3)
+        await office.let_pass(3)
         self.view = office.copy_of_stores(), dict(office.good)
         self.first_removal = office.now
         for store in STORES:
             office.remove_objects(store)
-            await office.wait(600 if self.plan.stores == "one after another" else 0)
+            await office.let_pass(600 if self.plan.stores == "one after another" else 0)
 
     async def _encrypt(self, name: str) -> None:
         path, way = self.office.root / name, self.plan.way

@@ -53,7 +53,7 @@ class Office:
             self.add_object(key)
         self.began = self.now
         self._start_agent()
-        await self.wait(7200)
+        await self.let_pass(7200)
 
     def _start_agent(self, **options) -> None:
         protected = ProtectedSet(self.stores.another(), FolderSource(self.root), str(self.root), **options)
@@ -69,7 +69,7 @@ class Office:
     def now(self) -> datetime:
         return time_of(self.primary.now_us())
 
-    async def wait(self, seconds: float) -> None:
+    async def let_pass(self, seconds: float) -> None:
         await self.agent.idle()
         self.primary.ahead_us += int(seconds * 1e6)
 
@@ -140,7 +140,7 @@ class Office:
     async def work(self, steps: int) -> None:
         for _ in range(steps):
             await self.chance.choice([self.upload, self.upload, self.save, self._edit])()
-            await self.wait(self.chance.choice([1, 20, 300]))
+            await self.let_pass(self.chance.choice([1, 20, 300]))
 
     async def own_work(self) -> str:
         """Does something that an administrator or an application does at times, and returns its name."""
@@ -148,7 +148,7 @@ class Office:
         task = self.chance.choice([*tasks, self._administer, self._encrypt_one])
         await task()
         await self.save()
-        await self.wait(self.chance.choice([30, 900]))
+        await self.let_pass(self.chance.choice([30, 900]))
         return task.__name__.strip("_")
 
     async def _edit(self) -> None:
@@ -172,7 +172,7 @@ class Office:
         for name in self.chance.sample(sorted(self.good), len(self.good) // 3):
             self.delete(name)
         await self.change_rows(Harm.EDITED, "public.sessions: 9,000 deleted")
-        await self.wait(900)
+        await self.let_pass(900)
 
     async def _upload_archives(self) -> None:
         for _ in range(25):
@@ -188,4 +188,4 @@ class Office:
         """A person encrypts a confidential file, some days before anything else."""
         name = self.chance.choice(sorted(self.good))
         self.write(name, self.chance.randbytes(len(self.good[name]) + 90))
-        await self.wait(3 * 86400)
+        await self.let_pass(3 * 86400)

@@ -68,9 +68,12 @@ async def test_the_state_before_a_change_stays_until_a_person_accepts_it(kind: N
     for _ in range(3):
         report = await here.prune()
         await _grace()
-    assert "not accepted yet" in report.kept[snapshot.id]
-    assert snapshot.id not in report.single_moments
-    assert report.wal_from <= snapshot.start
+    if kind is NoticeKind.ENCRYPTED:
+        assert "not accepted yet" in report.kept[snapshot.id]
+        assert snapshot.id not in report.single_moments
+        assert report.wal_from <= snapshot.start
+    else:  # the warning about a clean-up must not fill the stores with the log
+        assert report.wal_from > snapshot.start
     assert 'until you add "the key" to `accept`' in str(_human(report, SHORT_RETENTION))
     async with open_catalogue(here.set_on()) as catalogue:
         assert await restored(catalogue, before) == files

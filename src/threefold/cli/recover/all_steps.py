@@ -30,7 +30,7 @@ from threefold.cli.recover.good_state import choose_good_state, find_damage
 from threefold.cli.recover.letting_in import LetIn, UpCall
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.recover.plan_view import PlanView, ask_consent
-from threefold.cli.recover.recovered_files import why_application_waits
+from threefold.cli.recover.recovered_files import needs_new_keys, why_application_waits
 from threefold.cli.recover.recovery_terminal import RecoveryTerminal
 from threefold.cli.shared.attack_warning import as_of_time
 from threefold.cli.shared.common import execute
@@ -307,7 +307,8 @@ class _WholeRun:
     def _judge(self, damage: AttackDamage | None) -> None:
         """Choose the last good state, and find out whether it is the day after an attack. Raises ReadAgain."""
         if damage is None:
-            self._given = _changed(self._given, file_versions=self._given.file_versions or FileVersions.GOOD)
+            if self._given.to is None:
+                self._given = _changed(self._given, file_versions=self._given.file_versions or FileVersions.GOOD)
             return
         given = self._options()
         if given.snapshot or given.history or given.file_versions is FileVersions.STORED:  # the user has chosen
@@ -395,6 +396,8 @@ class _WholeRun:
             self._save(goes_back=False)
         if not isinstance(terminal, _WholeTerminal):
             return
+        if terminal.has_damage and not terminal.opening:  # as when a store failed during the first examination
+            self._day.note_attack(self._settings, owns_primary=False)
         if is_attacked(self._settings):
             self._protect_anew(terminal)
             return
@@ -419,7 +422,7 @@ class _WholeRun:
             self._output.report({}, *lines)
         if self._changes_keys and self._day.can_look and not self._record.is_approved:
             if earlier := self._day.look():
-                self._given = _changed(self._given, to=earlier)
+                self._given = _changed(self._given, to=earlier, file_versions=None)  # the files go back too
                 self._save(goes_back=True)
                 self._recover(Marker())
                 return
@@ -506,6 +509,7 @@ class _WholeTerminal(RecoveryTerminal):
         super().__init__(order, output)
         self.result: Report = ({}, [])
         self.obstacle = ""  # why the application cannot start
+        self.has_damage = False
         self.opening: Future[LetIn] | None = None
         self._open_early = open_early
 
@@ -530,6 +534,7 @@ class _WholeTerminal(RecoveryTerminal):
         if outcome.files.has_failed:  # the command ends here, so the user gets the steps that are left
             super().report(outcome)
             return
-        self._is_protected = True
+        self.has_damage = needs_new_keys(self._order.settings, outcome.files)
+        self._is_protected = not (self.has_damage and self.opening)
         self.result = self._report_of(outcome)
         self.obstacle = why_application_waits(self.result[0], outcome.files.sets)

@@ -95,7 +95,6 @@ def _files_request(given: RecoverOptions, settings: Settings, folder: Path) -> F
         owners=given.owners,
         command=continuing_command(given, folder),
         versions=given.file_versions,
-        attacked=settings.system.as_of,
     )
 
 

@@ -51,11 +51,12 @@ def show_candidates(damage: AttackDamage, proposal: Proposal, output: Output, *,
         return
     if len(proposal.candidates) == 1:
         if damage.log:
-            output.report({}, f"The log shows no damage to rows, so the database keeps all saves. {_UNSEEN}", "")
+            only = f"The database comes back with {_all_saves(damage)}. {_rows(proposal.proposed)}"
+            output.report({}, escape(only), _UNSEEN, "")
         return
     lines = ["The database can come back in these states:"]
     for number, each in enumerate(proposal.candidates, 1):
-        text = escape(f"{number}. {_words(each)}")
+        text = escape(f"{number}. {_words(each, damage)}")
         lines.append(f"  [bold]{text} (proposed)[/]" if each is proposal.proposed else f"  {text}")
         if not asks and each is not proposal.proposed:
             lines.append(f"     for that, add:  --to {to_option(each)} --file-versions good")
@@ -122,14 +123,23 @@ def _count(events: int) -> str:
     return f"{events:,}" if events else "-"
 
 
-def _words(candidate: DatabaseState) -> str:
+def _words(candidate: DatabaseState, damage: AttackDamage) -> str:
     """Describe a state: which change it precedes, what it leaves out, and which damage it includes."""
-    harm = f"It includes this change: {candidate.harmed.text}." if candidate.harmed else ""
     if candidate.before is None:
-        return f"With all saves. {harm or 'The log shows no damage to rows.'}"
+        return f"With {_all_saves(damage)}. {_rows(candidate)}"
     change = candidate.rows.text if candidate.rows else "the first rewritten file"
-    left_out = plural(candidate.left_out, "save")
-    return f"Before {_second(candidate.before)} ({change}). It leaves out {left_out}. {harm}".rstrip()
+    words = f"Before {_second(candidate.before)} ({change}). It leaves out {plural(candidate.left_out, 'save')}."
+    return f"{words} {_rows(candidate)}" if candidate.harmed else words
+
+
+def _all_saves(damage: AttackDamage) -> str:
+    return f"all saves until {_second(damage.stores_until)}" if damage.stores_until else "all saves"
+
+
+def _rows(candidate: DatabaseState) -> str:
+    return (
+        f"It includes this change: {candidate.harmed.text}." if candidate.harmed else "The log shows no damage to rows."
+    )
 
 
 def set_damage_lines(found: RecoveredSet) -> list[str]:

@@ -12,8 +12,9 @@ from threefold.cli.init.prompts import dialogue_of_process
 from threefold.cli.recover import damage_view
 from threefold.cli.recover.options import RecoverOptions
 from threefold.features.undo.log.stored_evidence import last_mass_change, read_log_evidence
+from threefold.host.init.after_attack_steps import attacked_until
 from threefold.host.init.dialogue import Dialogue
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.progress import Progress
 from threefold.protect.components import Components
@@ -71,17 +72,20 @@ async def _damaged_sets(parts: Components, given: RecoverOptions, progress: Prog
     if given.no_files:
         return []
     stores = only_store(parts.stores, given.from_store)
-    as_of = parts.settings.system.as_of
+    attacked = attacked_until(parts.settings)
+    accept = parts.settings.system.accept
     sets = []
     async with AsyncExitStack() as stack:
-        with suppress(ThreefoldError):
+        try:
             for name in await stored_sets(stores, parts.clock):
-                with suppress(ThreefoldError):
-                    set_stores = SetStores(stores, parts.keyring, parts.clock, name)
-                    if not (given.files_later and as_of is None and await _is_large_and_quiet(set_stores)):
+                set_stores = SetStores(stores, parts.keyring, parts.clock, name)
+                with suppress(Damaged, NotFound):
+                    if not (given.files_later and attacked is None and await _is_large_and_quiet(set_stores)):
                         catalogue = await stack.enter_async_context(open_catalogue(set_stores))
-                        sets.append(SetExamination(catalogue, catalogue.moment_at(None), None, progress))
-            await examine_sets(sets, microseconds(as_of) if as_of else None)
+                        sets.append(SetExamination(catalogue, catalogue.moment_at(None), None, progress, accept))
+            await examine_sets(sets, microseconds(attacked) if attacked else None)
+        except ThreefoldError as error:
+            progress.note(f"the files are examined for damage only after the database: {error.message}")
     return [each.damage for each in sets if each.damage]
 
 

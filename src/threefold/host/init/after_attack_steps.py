@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import re
 import shlex
+from datetime import datetime
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from threefold.host.init.from_stores.later_stores import later_stores
 from threefold.kernel import local_files
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.output.words import together
 from threefold.settings.no_credentials import store_argument
@@ -22,6 +24,11 @@ NEW_KEY_FILE: Final = "new-store-key"
 def is_attacked(settings: Settings) -> bool:
     """Decide whether an attacker may have the folder's keys. Without stores that keep, it has no ``as_of``."""
     return settings.system.as_of is not None or (settings.folder / local_files.ATTACKED).exists()
+
+
+def attacked_until(settings: Settings) -> datetime | None:
+    """Return a time that the folder's attack precedes, or None if it knows of none."""
+    return (settings.system.as_of or SystemClock().now()) if is_attacked(settings) else None
 
 
 def steps_after_attack(settings: Settings, superuser: str) -> list[str]:

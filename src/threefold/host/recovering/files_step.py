@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
+from threefold.host.init.after_attack_steps import attacked_until
 from threefold.host.recovering.rows_step import RowsStep, missing_before
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
@@ -196,6 +197,7 @@ def _with_settings(request: FilesRequest, settings: Settings) -> FilesRequest:
         reuse = replace(reuse, exclude={**reuse.exclude, **exclude})
     owners = {each.name: each.owners for each in settings.files}
     request = replace(request, follow={each.name: each.follow for each in settings.files})
+    request = replace(request, attacked=attacked_until(settings), accept=settings.system.accept)
     return replace(request, configured=paths, configured_owners=owners, settings=settings.folder, reuse=reuse)
 
 

@@ -1,7 +1,7 @@
 """Proposes the moment to which the database goes back after damage, with the moments that a person may prefer. Pure.
 
-The proposal is the moment before the first damage, in files or rows. A migration can drop or scramble rows too, so a
-change of rows counts as damage only beside another sign of an attack. Otherwise it is shown, and a person decides.
+The proposal is the moment before the first damage, in files or rows. Rows whose text has become ciphertext are
+damage. A migration can drop a table too, so that counts only beside another sign. Otherwise a person decides.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from itertools import pairwise
+from statistics import median
 from typing import Final, NamedTuple
 
 from threefold.recover.attack.log_evidence import Harm, LogEvidence, RowDamage
@@ -22,6 +23,8 @@ LOOK_BACK: Final = timedelta(days=1)  # the log is read from this long before th
 # How long before another sign a change of rows counts as the attacker's. An ordinary mass change never does.
 _SAME_ATTACK: Final = {Harm.RANDOM: LOOK_BACK, Harm.DESTROYED: timedelta(hours=1)}
 _MAX_OTHER_CHANGES: Final = 2
+_MAX_OWN_FILES: Final = 2
+_TIMES_USUAL_PAUSE: Final = 50
 _MINUTE: Final = timedelta(minutes=1)
 _MINUTES_AROUND: Final = 2
 SHOWN_BEFORE: Final = (_MINUTES_AROUND + 1) * _MINUTE  # the table begins less than this before an event
@@ -85,16 +88,19 @@ def propose(damage: AttackDamage, *, trusts_unclear: bool = False) -> Proposal:
     """Propose a moment. ``trusts_unclear``: a person has said that the unclear changes of files were ordinary work."""
     unclear = [] if trusts_unclear else [each for each in damage.files(Outcome.UNCLEAR) if each.later]
     damaged = damage.files(Outcome.DAMAGED)
-    first_file = next((time_of(each.at_us) for each in damaged or unclear), None)
-    signs = [each for each in (first_file, damage.stores_until) if each]
+    first_file = _start_of_run(damaged or unclear)
     changes = damage.log.changes if damage.log else ()
     harmful = [each for each in changes if each.harm in _SAME_ATTACK]
+    first_rows = next((each.at for each in changes if each.harm is Harm.RANDOM), None)
+    signs = [each for each in (first_file, first_rows, damage.stores_until) if each]
 
-    # Only what the content or the stores prove moves the proposal.
+    # Only what the content or the stores prove moves the proposal. One or two files can be a person's own.
     proven = []
-    if damaged or damage.stores_until:
+    if damaged or first_rows or damage.stores_until:
         harmful = [each for each in harmful if each.at >= min(signs) - _SAME_ATTACK[each.harm]]
-        proven = [each for each in (first_file, *(change.at for change in harmful[:1])) if each]
+        proven = [each.at for each in harmful[:1]]
+        if first_file and len(damaged) + len(unclear) > _MAX_OWN_FILES:
+            proven.append(first_file)
     first_damage = min(proven, default=None)
 
     # Offer the moments before the other changes near it too.
@@ -109,6 +115,17 @@ def propose(damage: AttackDamage, *, trusts_unclear: bool = False) -> Proposal:
     candidates.append(DatabaseState(None, None, 0, next(iter(harmful), None)))
     before_damage = (each for each in candidates if first_damage and each.before and each.before >= first_damage)
     return Proposal(candidates, next(before_damage, candidates[-1]), first_damage, is_attack=bool(signs))
+
+
+def _start_of_run(files: Sequence[ChangedFile]) -> datetime | None:
+    """Return the time of the first file. One or two that precede the others by far are a person's own work."""
+    times = [each.at_us for each in files]
+    pauses = [later - earlier for earlier, later in pairwise(times)]
+    if len(pauses) > 2 * _MAX_OWN_FILES:
+        max_pause_us = max(_TIMES_USUAL_PAUSE * median(pauses), _MINUTE / _MICROSECOND)
+        own = [at for at, pause in enumerate(pauses[:_MAX_OWN_FILES], 1) if pause > max_pause_us]
+        times = times[max(own, default=0) :]
+    return time_of(times[0]) if times else None
 
 
 def target_of(candidate: DatabaseState) -> datetime | None:

@@ -12,9 +12,10 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from itertools import islice, pairwise
 from typing import Final, NamedTuple
 
+from threefold.storage.files.choice import NO_LIMIT
 from threefold.storage.files.content import FileContent, Outcome, fits_ciphertext
 from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.replacements import (
@@ -38,21 +39,30 @@ State = Mapping[bytes, Version]  # the version of each path that has a file
 class ChangedFile(NamedTuple):
     """A file that was damaged, or changed in an unclear way, at ``at_us``. ``before`` is an earlier version.
 
-    ``later`` has the versions from then on, and is empty if the file was only deleted. ``lacks_type`` says that the
-    last of them has no type.
+    ``later`` has the versions from then on, and is empty if the file was only deleted. ``is_opaque`` is that of the
+    last one's content. ``may_be_ciphertext`` adds that it is empty, an archive, or has a size that a cipher gives.
     """
 
     before: Version
     at_us: int
     outcome: Outcome
     later: tuple[Version, ...] = ()
-    lacks_type: bool = False
+    is_opaque: bool = False
+    may_be_ciphertext: bool = False
 
-    @property
-    def may_be_ciphertext(self) -> bool:
-        """Tell whether the last version has no type, and is empty or has a size that a cipher gives."""
-        size = self.later[-1].size if self.later else 0
-        return self.lacks_type and (not size or fits_ciphertext(self.before.size, size))
+
+class Circumstances(NamedTuple):
+    """What is known about a set's changes apart from their content.
+
+    ``accepted`` has the periods whose changes a person has accepted. ``attacked_us`` is the time of an attack that is
+    known from elsewhere. ``is_reported`` says that the files agent has an open alert. ``newest_us`` is the time of the
+    set's last change.
+    """
+
+    accepted: Sequence[tuple[int, int]]
+    attacked_us: int | None
+    is_reported: bool
+    newest_us: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,10 +87,12 @@ class SetChanges:
     """What a set's journal shows without any content: its replacements, moves and deletions.
 
     ``histories`` has the versions of the paths that matter, ``at_moment`` those that a recovery would give them, and
-    ``files`` counts all files of the set.
+    ``files`` counts all files of the set. ``moment_us`` is the time of that recovery's moment.
     """
 
-    def __init__(self, histories: Mapping[bytes, Sequence[Version]], at_moment: State, files: int) -> None:
+    def __init__(
+        self, histories: Mapping[bytes, Sequence[Version]], at_moment: State, moment_us: int, files: int
+    ) -> None:
         changes = [FileChange(*pair) for each in histories.values() for pair in _with_predecessors(each)]
         pairing = Pairing(changes)
         self.replacements = pairing.replacements()
@@ -88,7 +100,13 @@ class SetChanges:
         self.files = files
         self._histories = histories
         at_end = {path: each[-1] for path, each in histories.items() if each[-1].kind is Kind.FILE}
-        self._states = [(state, set(map(identity_of, state.values()))) for state in (at_end, at_moment)]
+        self._states = [
+            (state, set(map(identity_of, state.values())), until_us)
+            for state, until_us in ((at_end, NO_LIMIT), (at_moment, moment_us))
+        ]
+        self._copies: defaultdict[tuple[bytes, bytes], list[Version]] = defaultdict(list)
+        for _, version in changes:
+            self._copies[version.path, version.data].append(version)
         self._last_files = {last for each in histories.values() if (last := _last_file(each))}
 
     @property
@@ -103,9 +121,11 @@ class SetChanges:
 
     def lasts(self, before: Version, after: Version) -> bool:
         """Decide whether ``after`` still stands in the place of ``before``, at the journal's end or at the moment."""
-        for state, contents in self._states:
+        repairs = self._copies[before.path, before.data]
+        for state, contents, until_us in self._states:
             present = state.get(before.path)
-            if present and present.data == before.data:
+            is_repaired = any(after.changed_us < each.changed_us <= until_us and each != before for each in repairs)
+            if is_repaired or (present and present.data == before.data):
                 continue
             is_deleted_since = after in self._last_files and not present and before.data not in contents
             if identity_of(after) in contents or is_deleted_since:
@@ -146,7 +166,7 @@ def changed_files(
 
 def _is_doubted(step: JudgedReplacement, contents: Mapping[bytes, FileContent]) -> bool:
     """Decide whether a step is not known to be good. A typed file under an unrelated name is an upload."""
-    is_upload = bool(contents[step.after.data].type) and not step.after.path.startswith(step.before.path)
+    is_upload = not contents[step.after.data].is_opaque and not step.after.path.startswith(step.before.path)
     return step.outcome is Outcome.DAMAGED or (step.outcome is Outcome.UNCLEAR and not is_upload)
 
 
@@ -161,36 +181,38 @@ def _joined(before: Version, steps: Sequence[JudgedReplacement], contents: Mappi
     later = tuple(each.after for each in steps[first:])
     if first:
         before = steps[first - 1].after
-    return ChangedFile(before, later[0].changed_us, outcome, later, lacks_type=not contents[later[-1].data].type)
+    last = contents[later[-1].data]
+    has_size = bool(last.type) or not last.size or fits_ciphertext(before.size, last.size)
+    return ChangedFile(before, later[0].changed_us, outcome, later, last.is_opaque, last.is_opaque and has_size)
 
 
 def file_damage(
-    name: str,
-    changes: SetChanges,
-    changed: Sequence[ChangedFile],
-    accepted: Sequence[tuple[int, int]],
-    attacked_us: int | None,
+    name: str, changes: SetChanges, changed: Sequence[ChangedFile], known: Circumstances
 ) -> FileDamage | None:
     """Return the damage among the ``changed`` files, or None if they are ordinary work.
 
-    ``accepted`` has the periods whose changes a person has accepted. ``attacked_us`` is the time of an attack that is
-    known from elsewhere. An attacker can accept changes too, so near that time no acceptance counts.
+    An attacker can accept changes too, so near a known attack no acceptance counts. If people have gone on storing
+    files for a day, damage counts only if it was reported, or has hit a good part of the set.
     """
-    periods = [each for each in accepted if attacked_us is None or each[1] < attacked_us - RUN_US]
+    attacked_us = known.attacked_us
+    accepted_until_us = NO_LIMIT if attacked_us is None else attacked_us - RUN_US
 
     def unaccepted(files: Iterable[ChangedFile]) -> list[ChangedFile]:
+        periods = [(first, min(last, accepted_until_us)) for first, last in known.accepted]
         return [each for each in files if not any(first <= each.at_us <= last for first, last in periods)]
 
     changed = unaccepted(changed)
     damaged = [each.at_us for each in changed if each.outcome is Outcome.DAMAGED]
-    unclear = [each.at_us for each in changed if each.lacks_type]
+    unclear = [each.at_us for each in changed if each.is_opaque]
     like_ciphertext = [each.at_us for each in changed if each.may_be_ciphertext]
+    recent_us = known.newest_us - RUN_US
     starts = [
-        *_starts(damaged, RUN_US, changes.min_damaged),
-        *_starts(like_ciphertext, _UNCLEAR_PAUSE_US, changes.min_unclear),
+        *_dense_starts(damaged, changes.min_damaged, ending_after=0 if known.is_reported else recent_us),
+        *_dense_starts(damaged, changes.min_unclear),
+        *_starts(like_ciphertext, _UNCLEAR_PAUSE_US, changes.min_unclear, ending_after=recent_us),
     ]
     if attacked_us is not None:
-        starts += _starts(damaged, RUN_US, 1, ending_after=attacked_us - RUN_US)
+        starts += [each for each in damaged if each >= attacked_us - RUN_US]
         starts += _starts(unclear, _UNCLEAR_PAUSE_US, changes.min_damaged, ending_after=attacked_us - RUN_US)
     files = []
     if starts:
@@ -215,6 +237,16 @@ def _with_lead_in(since_us: int, damaged: Sequence[int], unclear: Sequence[int])
         if since_us - max_pause_us <= at_us < since_us:
             since_us = at_us
     return since_us
+
+
+def _dense_starts(times: Sequence[int], count: int, *, ending_after: int = 0) -> list[int]:
+    """Return in each run that ends late enough the first time with ``count`` events within a day, as the agent does."""
+    starts: list[int] = []
+    for run in _runs(times, RUN_US):
+        dense = (times[at] for at in run[: max(len(run) - count + 1, 0)] if times[at + count - 1] - times[at] <= RUN_US)
+        if times[run[-1]] >= ending_after:
+            starts += islice(dense, 1)
+    return starts
 
 
 def _starts(times: Sequence[int], max_pause_us: int, min_length: int, *, ending_after: int = 0) -> list[int]:

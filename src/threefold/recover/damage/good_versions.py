@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from posixpath import dirname
 from typing import Any
 
 from threefold.kernel.file_versions import FileVersions
@@ -108,7 +109,8 @@ class _Rules:
         endings = Counter(filter(None, map(_added_ending, (*lasting, *succeeded))))
         self._endings = tuple(ending for ending, count in endings.items() if count > 1 or len(endings) == 1)
         hostile = [each for each in moves if _added_ending(each) in self._endings]
-        self._renamed = {each.before.path for each in hostile}
+        in_own_folder = [each for each in lasting if dirname(each.before.path) == dirname(each.after.path)]
+        self._renamed = {each.before.path for each in (*hostile, *in_own_folder)}
         self._new_names = {each.after.path for each in hostile}
         self._exists = exists
         self._moved = {each.before.path for each in moves} - {each.before.path for each in hit}

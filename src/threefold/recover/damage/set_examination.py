@@ -12,7 +12,15 @@ from typing import Final
 
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.output.progress import Progress
-from threefold.recover.damage.file_damage import ChangedFile, FileDamage, SetChanges, changed_files, file_damage
+from threefold.protect.applications.acceptance import is_accepted
+from threefold.recover.damage.file_damage import (
+    ChangedFile,
+    Circumstances,
+    FileDamage,
+    SetChanges,
+    changed_files,
+    file_damage,
+)
 from threefold.recover.damage.good_versions import GoodVersions, good_versions
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import NO_LIMIT, SHORTLY_US, Chooser, Moment
@@ -27,12 +35,24 @@ _MAX_STEPS: Final = 32  # in which one file was rewritten
 
 
 class SetExamination:
-    """Finds the damage that a recovery of ``moment`` would give a set, with the option --file-versions ``rule``."""
+    """Finds the damage that a recovery of ``moment`` would give a set, with the option --file-versions ``rule``.
 
-    def __init__(self, catalogue: Catalogue, moment: Moment, rule: FileVersions | None, progress: Progress) -> None:
+    ``accept`` is the setting that accepts changes.
+    """
+
+    def __init__(
+        self,
+        catalogue: Catalogue,
+        moment: Moment,
+        rule: FileVersions | None,
+        progress: Progress,
+        accept: Sequence[str] = (),
+    ) -> None:
+        self._accept = accept
         self.damage: FileDamage | None = None
         self._catalogue = catalogue
         self._moment = moment
+        self._moment_us = microseconds(moment.at) if moment.at else NO_LIMIT
         self._rule = rule
         self._progress = progress
         self._chooser = Chooser(catalogue.summary.branches, moment)
@@ -58,7 +78,10 @@ class SetExamination:
             total = len({version.data for each in wanted for version in each} - self._reader.contents.keys())
             self._progress.step("files-judge", f"{name}: comparing the rewritten files", total=total, unit="files")
         changed = await self._judge(changes, wanted)
-        self.damage = file_damage(name, changes, changed, _accepted_periods(summary), attacked_us)
+        is_reported = any(each.kind == NoticeKind.ENCRYPTED and not each.until_us for each in summary.notices.values())
+        newest_us = await asyncio.to_thread(self._newest_us) if changed else 0
+        known = Circumstances(self._accepted_periods(), attacked_us, is_reported, newest_us)
+        self.damage = file_damage(name, changes, changed, known)
 
     def good_versions(self) -> GoodVersions | None:
         """Choose the versions that take the place of the damaged ones, or return None if there are none. Blocks."""
@@ -77,7 +100,7 @@ class SetExamination:
             taken.update(wanted)
             await self._reader.read(version for each in wanted for version in each)
             untyped = (each.before for each in wanted if each.before.data in contents)
-            untyped = (each for each in untyped if not contents[each.data].type)
+            untyped = (each for each in untyped if contents[each.data].is_opaque)
             earlier = (by_result.get(identity_of(each)) for each in untyped)
             wanted = [each for each in earlier if each and each not in taken]
         in_order = [each for each in changes.replacements if each in taken]
@@ -114,13 +137,31 @@ class SetExamination:
             is_new = versions[0].path not in histories and _is_near(versions[0].changed_us, deletions)
             if is_new and (history := self._history(versions)):
                 add(versions, history)
-        return SetChanges(histories, at_moment, files)
+        return SetChanges(histories, at_moment, self._moment_us, files)
+
+    def _newest_us(self) -> int:
+        """Return the time of the set's last change up to the moment. Blocks."""
+        times = (each.changed_us for versions in self._paths() for each in self._history(versions))
+        return max((each for each in times if each <= self._moment_us), default=0)
+
+    def _accepted_periods(self) -> list[tuple[int, int]]:
+        """Return the periods of the reported changes that a person has accepted.
+
+        An attack is a mass change too. Accepting only that covers nothing of the encryption that was reported with it.
+        """
+        patterns = [each for each in self._accept if each.startswith(f"{NoticeKind.ENCRYPTED}:")]
+        if is_accepted(f"{NoticeKind.ENCRYPTED}:{self._catalogue.stores.name}@", patterns):  # at any time
+            return [(0, NO_LIMIT)]
+        notices = [each for each in self._catalogue.summary.notices.values() if each.kind in CHANGES_TO_ACCEPT]
+        doubted = [each for each in notices if each.kind == NoticeKind.ENCRYPTED and not each.until_us]
+        last_us = min((each.since_us - SHORTLY_US for each in doubted), default=NO_LIMIT)
+        accepted = [each for each in notices if each.until_us >= each.since_us]
+        return [(each.since_us - SHORTLY_US, min(each.until_us, last_us)) for each in accepted]
 
     def _history(self, versions: Sequence[Version]) -> list[Version]:
         """Return those of a path's versions that the recovery can use."""
         goes_on = self._rule in {FileVersions.GOOD, FileVersions.UNCLEAR}
-        at = self._moment.at
-        until_us = NO_LIMIT if goes_on or at is None else microseconds(at) + SHORTLY_US
+        until_us = NO_LIMIT if goes_on else self._moment_us + SHORTLY_US
         return [each for each in self._chooser.lineage.visible(versions) if each.changed_us <= until_us]
 
 
@@ -143,18 +184,6 @@ async def examine_sets(sets: Sequence[SetExamination], attacked_us: int | None) 
 def has_open_notice(summary: JournalSummary) -> bool:
     """Decide whether the files agent has reported a change of many files that no person has accepted."""
     return any(each.kind in CHANGES_TO_ACCEPT and not each.until_us for each in summary.notices.values())
-
-
-def _accepted_periods(summary: JournalSummary) -> list[tuple[int, int]]:
-    """Return the periods of the reported changes that a person has accepted.
-
-    An attack is a mass change too. Accepting only that covers nothing of the encryption that was reported with it.
-    """
-    notices = [each for each in summary.notices.values() if each.kind in CHANGES_TO_ACCEPT]
-    doubted = [each for each in notices if each.kind == NoticeKind.ENCRYPTED and not each.until_us]
-    last_us = min((each.since_us - SHORTLY_US for each in doubted), default=NO_LIMIT)
-    accepted = [each for each in notices if each.until_us >= each.since_us]
-    return [(each.since_us - SHORTLY_US, min(each.until_us, last_us)) for each in accepted]
 
 
 def _sample(found: Sequence[FileReplacement]) -> list[FileReplacement]:

@@ -57,7 +57,8 @@ class FilesRequest:
     merges: bool = False  # an original path that has files is taken too; those that differ are set aside
     command: str = ""  # the command that continues the sets which follow the application's start
     versions: FileVersions | None = None  # None: the last good ones up to the database's moment
-    attacked: datetime | None = None  # the time until which the stores are trusted
+    attacked: datetime | None = None  # the latest time of an attack that is known without the files
+    accept: Sequence[str] = ()  # the setting that accepts changes
 
     @property
     def folder(self) -> Path:

@@ -387,7 +387,10 @@ class _FilesRecovery:
     async def _take_good_versions(self, sets: Sequence[RecoveredSet]) -> None:
         """Examine these sets, and make the catalogue of a damaged one select the last good versions."""
         rule = FileVersions(self._record.versions) if self._record.versions else None
-        examined = [SetExamination(self._catalogues[each.name], self._moment, rule, self._progress) for each in sets]
+        catalogues = [self._catalogues[each.name] for each in sets]
+        examined = [
+            SetExamination(each, self._moment, rule, self._progress, self._request.accept) for each in catalogues
+        ]
         try:
             self._attacked_us = await examine_sets(examined, self._attacked_us)
         except ThreefoldError as error:

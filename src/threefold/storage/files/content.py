@@ -9,7 +9,9 @@ Only a file's first chunk is looked at.
 
 from __future__ import annotations
 
+import base64
 import codecs
+import re
 import zlib
 from enum import StrEnum
 from typing import Final, NamedTuple
@@ -21,6 +23,10 @@ _OTHER_TEXT: Final = b"8-bit"
 _ZLIB: Final = b"zlib"
 _ZIP: Final = b"PK\x03\x04"
 _ZIP_FLAGS_AT: Final = 6  # the lowest bit marks an encrypted member (APPNOTE.TXT, 4.4.4)
+_MAY_HAVE_PASSWORD: Final = (b"7z", b"Rar!")  # archives whose start does not say so
+_BASE64: Final = re.compile(rb"[A-Za-z0-9+/\r\n]{64,}={0,2}\s*")
+_HEX: Final = re.compile(rb"[0-9A-Fa-f]+")
+_PRINTABLE: Final = bytes([*b"\t\n\r", *range(0x20, 0x7F)])
 _IN_TEXT: Final = bytes([*b"\a\b\t\n\v\f\r\x1a\x1b", *range(0x20, 0x100)])
 _MIN_OTHER_TEXT_BYTES: Final = 128  # fewer random bytes can lack a control character by chance
 _MIN_SIGNATURE_BYTES: Final = 3  # a shorter one matches random bytes too often
@@ -56,6 +62,11 @@ class FileContent(NamedTuple):
     start: bytes = b""
     random_share: float = 0.0
 
+    @property
+    def is_opaque(self) -> bool:
+        """Tell whether the file has no type, or one that can hide ciphertext."""
+        return not self.type or self.type.startswith(_MAY_HAVE_PASSWORD)
+
 
 def content_of(first_chunk: bytes, size: int) -> FileContent:
     """Describe a file of ``size`` bytes by its first chunk."""
@@ -63,7 +74,7 @@ def content_of(first_chunk: bytes, size: int) -> FileContent:
     if not first_chunk:
         return FileContent(size)
     signatures = _signatures(first_chunk)
-    if _declares_encryption(first_chunk, signatures):
+    if _declares_encryption(first_chunk, signatures) or _is_encoded_ciphertext(first_chunk[:_SAMPLE_BYTES]):
         return FileContent(size, b"", start, random_share=1.0)
     shortest = min((each.byte_match for each in signatures), key=len, default=b"")
     text = _type_of_text(first_chunk)
@@ -89,7 +100,8 @@ def outcome_of(before: FileContent, after: FileContent) -> Outcome:
         return _outcome_with_type(before, after)
     fits = fits_ciphertext(before.size, after.size)
     if before.type:
-        return Outcome.DAMAGED if fits or after.random_share else Outcome.UNCLEAR
+        is_scrambled = after.random_share or (fits and _has_scrambled_start(after))
+        return Outcome.DAMAGED if is_scrambled else Outcome.UNCLEAR
     if _has_become_random(before, after):
         return Outcome.DAMAGED if fits or not before.random_share else Outcome.UNCLEAR
     if after.start == before.start:  # as when an upload goes on
@@ -104,11 +116,22 @@ def _outcome_with_type(before: FileContent, after: FileContent) -> Outcome:
     fits = fits_ciphertext(before.size, after.size)
     if after.type != before.type:
         has_become_text = after.type == _TEXT and before.type != _OTHER_TEXT
-        return Outcome.UNCLEAR if fits or has_become_text else Outcome.GOOD
+        return Outcome.UNCLEAR if fits or has_become_text or after.is_opaque else Outcome.GOOD
     if fits and _has_become_random(before, after):
         return Outcome.DAMAGED
     has_unchecked_start = after.type == _OTHER_TEXT and after.start != before.start  # a few random bytes can pass as it
     return Outcome.UNCLEAR if fits and (after.random_share or has_unchecked_start) else Outcome.GOOD
+
+
+def _has_scrambled_start(content: FileContent) -> bool:
+    """Decide whether a file begins with zeros, or with random bytes that may be too few to fill a block.
+
+    A text in another encoding does not: most of its bytes are printable, or repeat.
+    """
+    start = content.start
+    is_varied = 4 * len(set(start)) >= 3 * len(start)
+    is_binary = 5 * len(start.translate(None, _PRINTABLE)) >= len(start)
+    return (is_varied and is_binary) or not any(start)
 
 
 def _has_become_random(before: FileContent, after: FileContent) -> bool:
@@ -136,6 +159,16 @@ def _declares_encryption(data: bytes, signatures: list[puremagic.PureMagicWithCo
     if data.startswith(_ZIP):
         return bool(int.from_bytes(data[_ZIP_FLAGS_AT : _ZIP_FLAGS_AT + 1]) & 1)
     return any(each.mime_type == "application/pgp-encrypted" for each in signatures)
+
+
+def _is_encoded_ciphertext(sample: bytes) -> bool:
+    """Decide whether a file is nothing but the base64 or the hex of random bytes without a type."""
+    if not _BASE64.fullmatch(sample):
+        return False
+    text = sample.translate(None, b"= \t\r\n\v\f")
+    text = text[: len(text) - len(text) % 4]
+    decoded = bytes.fromhex(text.decode()) if _HEX.fullmatch(text) else base64.b64decode(text)
+    return _random_share(decoded) > 1 - _MORE_RANDOM and not _signatures(decoded)
 
 
 def _type_of_text(data: bytes) -> bytes:

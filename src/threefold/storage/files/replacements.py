@@ -76,7 +76,7 @@ def judged(found: Iterable[FileReplacement], contents: Mapping[bytes, FileConten
         if original.data != after.data:
             outcome = outcome_of(contents[original.data], contents[after.data])
         results.append(JudgedReplacement(original, after, outcome))
-        if outcome is Outcome.GOOD or contents[after.data].type:
+        if outcome is Outcome.GOOD or not contents[after.data].is_opaque:
             doubtful.pop(identity_of(after), None)
         else:
             doubtful[identity_of(after)] = results[-1]

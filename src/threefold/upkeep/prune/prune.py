@@ -167,7 +167,7 @@ class Prune:
         """
         marks = await read_marks(self._stores, self._keyring)
         unaccepted = await read_unaccepted(self._stores, self._keyring, self._clock, self._file_sets, self._accept)
-        self._surveyor.unaccepted_since = min((each.since for each in unaccepted), default=None)
+        self._surveyor.unaccepted_since = min((each.since for each in unaccepted if not each.only_set), default=None)
         seen = await self._surveyor.survey()
         report = PruneReport(dry_run, seen.verdict.kept, seen.verdict.wal_from, away=dict(seen.away))
         report.unaccepted = unaccepted
@@ -506,7 +506,7 @@ class Prune:
         for name in sorted(by_set(seen.survey.listed[FILES])):
             if name not in self._file_sets:
                 report.files[name] = PrunedSet("all versions: the set is not in the settings")
-            elif report.unaccepted:
+            elif any(each.only_set in {"", name} for each in report.unaccepted):
                 report.files[name] = PrunedSet("all versions", put_off="a change is not accepted yet")
             elif seen.verdict.blocked:
                 report.files[name] = PrunedSet("all versions", put_off=seen.verdict.blocked)

@@ -1,6 +1,7 @@
 """Finds the suspected attacks and the mass changes of files that no person has accepted.
 
-While there is one, prune keeps a snapshot and the log that lead to the moment before it, and all versions of files.
+After a suspected attack, prune keeps the snapshot and the log for the moment before it, and all versions of files.
+A mass change is mostly a clean-up, whose warning may stay for months. So it keeps only the versions of its own set.
 """
 
 from __future__ import annotations
@@ -29,16 +30,21 @@ _ATTEMPTS: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class UnacceptedChange:
-    """A change from ``since`` on, which the value ``key`` of the setting `accept` accepts."""
+    """A change from ``since`` on, which the value ``key`` of the setting `accept` accepts.
+
+    ``only_set`` names the set of a mass change, and is empty for a suspected attack.
+    """
 
     since: datetime
     text: str
     key: str
+    only_set: str = ""
 
     @property
     def note(self) -> str:
         """Say what prune keeps for this change, and how to end that."""
-        return f"{self.text}. The state before that is kept until you {accept_hint(self.key)}"
+        kept = "The earlier versions are" if self.only_set else "The state before that is"
+        return f"{self.text}. {kept} kept until you {accept_hint(self.key)}"
 
 
 async def read_unaccepted(
@@ -57,6 +63,8 @@ async def read_unaccepted(
         kinds = {NoticeKind.ENCRYPTED} if accepts_all else CHANGES_TO_ACCEPT
         with suppress(Damaged):  # no version of such a set expires
             notices = await read_notices(SetStores(stores, keyring, clock, name))
-            lasting = (each for each in notices if each.kind in kinds and not each.until_us)
-            found += (UnacceptedChange(time_of(each.since_us), f"{name}: {each.text}", each.key) for each in lasting)
+            for each in notices:
+                if each.kind in kinds and not each.until_us:
+                    only_set = name if each.kind == NoticeKind.MASS_CHANGE else ""
+                    found.append(UnacceptedChange(time_of(each.since_us), f"{name}: {each.text}", each.key, only_set))
     return found
