@@ -73,7 +73,7 @@ async def test_the_state_before_a_change_stays_until_a_person_accepts_it(kind: N
         assert snapshot.id not in report.single_moments
         assert report.wal_from <= snapshot.start
     else:  # the warning about a clean-up must not fill the stores with the log
-        assert report.wal_from > snapshot.start
+        assert snapshot.id not in report.kept
     assert 'until you add "the key" to `accept`' in str(_human(report, SHORT_RETENTION))
     async with open_catalogue(here.set_on()) as catalogue:
         assert await restored(catalogue, before) == files

@@ -72,8 +72,9 @@ class LockOutDialog:
             if not any(typed) and self._dialogue.ask("Press Enter when that is done, or type 'later'"):
                 break
             execute(self.lock_out.test(pending), self._output)
-            if locked := [each.given.name for each in pending if each.state is KeyState.LOCKED]:
-                self._output.note(f"on {together(locked)}, the new key works and the stolen one does not")
+            locked = [each for each in pending if each.state is KeyState.LOCKED]
+            if tested := [each.given.name for each in locked if each.knows_stolen_key]:
+                self._output.note(f"on {together(tested)}, the new key works and the stolen one does not")
         if self._output.as_json:
             self._output.line("lock_out", {"stores": list(map(self._facts, self.lock_out.members))})
 
@@ -97,6 +98,11 @@ class LockOutDialog:
                 self._output.warn(
                     f"the recovery file has no key of {given.name}, so make sure that its old one is revoked"
                 )
+        if untested := [each.given.name for each in self.lock_out.members if not each.knows_stolen_key]:
+            self._output.warn(
+                f"the stolen key of {together(untested)} is unknown here, and was not tested. Make sure that every "
+                "key from before the attack is deleted there"
+            )
 
     def _in_state(self, *states: KeyState) -> list[StoreKeys]:
         return [each for each in self.lock_out.members if each.state in states]

@@ -56,6 +56,7 @@ class StoreKeys:
     state: KeyState | None = None
     working: GivenStore | None = None  # with a key that it accepts
     has_program: bool = True  # it runs threefold-sftp, as far as that is known
+    knows_stolen_key: bool = True  # otherwise only the user can tell that it is revoked
 
     @property
     def has_new_key(self) -> bool:
@@ -149,7 +150,9 @@ class LockOut:
         if isinstance(takes_new, Unknown):
             access.state = KeyState.SILENT
             return
-        for old in self._old_logins(access.given, new):
+        old_logins = self._old_logins(access.given, new)
+        access.knows_stolen_key = bool(old_logins)
+        for old in old_logins:
             takes_old = await is_accepted(old.config(self._system))
             if isinstance(takes_old, Unknown):
                 access.state = KeyState.SILENT
