@@ -331,7 +331,7 @@ class _WholeRun:
             else "starts after a new snapshot, which adds to the time"
         )
         if is_attacked(self._settings):
-            how = "starts anew, with new keys, when you have replaced the stores' keys and looked at the data"
+            how = "starts with new keys, when you have replaced the stores' keys and looked at the data"
         how += ", as services of systemd" if self._has_services else "; this command then goes on as `threefold up`"
         if self._given.files_later and not given.files_later:
             how += ". Without services, --files-later has no effect: people wait for all files"

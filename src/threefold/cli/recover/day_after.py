@@ -1,4 +1,4 @@
-"""What `threefold recover FILE` does besides after an attack: it chooses the time, replaces the keys, and starts anew.
+"""What `threefold recover FILE` adds after an attack: it chooses the time, replaces the keys, and protects again.
 
 The folder that reads the old copies protects nothing then. A second folder gets a new master key and new places in the
 stores, as with `init --after-attack`, but only when each store refuses its stolen key.
@@ -251,6 +251,6 @@ class DayAfter:
         for store in (each for each in settings.store if each.kind.has_keeper):
             hosts_by_command.setdefault(expiry_command(store, "resume"), []).append(store.host)
         for command, hosts in hosts_by_command.items():
-            steps.append(f"When you need no earlier time any more, run on {together(hosts)}:  {command}")
+            steps.append(f"When you no longer need an earlier time, run on {together(hosts)}:  {command}")
         steps.append(f"Then enable the bucket's rule again, and remove the old copies: {ATTACK_PAGE}#clean-up")
         return facts, lines, list(map(escape, steps))
