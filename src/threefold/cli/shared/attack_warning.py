@@ -23,7 +23,7 @@ _STEP_BACK: Final = timedelta(seconds=10)
 _MAX_LINES: Final = 12
 _WORDS: Final = {
     Sign.REMOVED: "removals began: {objects} on {stores}",
-    Sign.REPLACED: "overwriting began: {objects} on {stores}",
+    Sign.REPLACED: "overwriting began, or removals that were refilled: {objects} on {stores}",
     Sign.REFUSED: "{stores} refused {changes}",
     Sign.KEY_ADDED: "a master key or a passphrase was added",
     Sign.SETTINGS_CHANGED: "Threefold's settings were changed",
