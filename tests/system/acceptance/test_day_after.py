@@ -210,7 +210,7 @@ async def test_without_a_terminal_it_names_the_steps_left_and_continues(shop: Sh
     result, protection, *_ = lines_of(last, "result")
     assert result["passphrase"] == (place / "dr2/new-passphrase").read_text().strip()
     assert any(each.startswith("Do not start the application yet") for each in result["next_steps"])
-    assert protection["protected"], protection
+    assert '"protected": true' in json.dumps(protection), protection
     servers = [each.url.partition("/after-")[0] for each in load(place / "dr2/threefold.toml").store]
     assert servers == [spare.url, joined.url, "s3://crm-dr/threefold"]
     assert not list(place.glob(".dr2*"))
