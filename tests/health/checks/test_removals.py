@@ -15,7 +15,6 @@ import pytest
 from tests.support.monitoring.receivers import Hook, webhook
 from tests.support.sites.protect_process import Site, site, until
 from tests.support.storage.files import write_files
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.storage.store_servers import keeping_minio
 from threefold.storage.stores.store import list_keys
@@ -76,11 +75,8 @@ class Watched:
 @pytest.fixture
 async def watched() -> AsyncIterator[Watched]:
     with ExitStack() as stack:
-        try:
-            rented = {name: stack.enter_context(openssh(keeps=True)) for name in ("S1", "S2")}
-            bucket = stack.enter_context(keeping_minio()).config
-        except Missing as missing:
-            pytest.skip(str(missing))
+        rented = {name: stack.enter_context(openssh(keeps=True)) for name in ("S1", "S2")}
+        bucket = stack.enter_context(keeping_minio()).config
         async with site(start=False) as env:
             for name, server in rented.items():
                 server.marked("crm")

@@ -113,6 +113,14 @@ async def test_damage_that_was_repaired_no_longer_counts(office) -> None:
     assert (await examined(office))[0] is None
 
 
+async def test_encrypted_uploads_during_a_clean_up_succeed_no_file(office) -> None:
+    for name in await fill(office):
+        office.delete(name)
+    for number in range(8):
+        office.write(f"upload-{number}", os.urandom(1000))
+    assert (await examined(office))[0] is None
+
+
 async def test_a_file_that_an_application_encrypts_each_day_is_no_attack(office) -> None:
     for name in list(await fill(office))[:8]:
         encrypt(office, [name])

@@ -16,7 +16,6 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.support.ransomware.samples import letter
 from tests.support.sites.lost_site import PASSPHRASE, Machine, machine
-from tests.support.storage.products import Missing
 from tests.support.storage.sftp_servers import SftpServer, openssh
 from tests.support.storage.store_servers import KeepingMinio, keeping_minio
 from threefold.postgres.server.process import Server
@@ -90,11 +89,8 @@ class Shop:
 @pytest.fixture
 async def shop(place: Path) -> AsyncIterator[Shop]:
     with ExitStack() as servers:
-        try:
-            rented = [servers.enter_context(openssh(keeps=True)) for _ in range(2)]
-            bucket = servers.enter_context(keeping_minio())
-        except Missing as missing:
-            pytest.skip(str(missing))
+        rented = [servers.enter_context(openssh(keeps=True)) for _ in range(2)]
+        bucket = servers.enter_context(keeping_minio())
         async with (
             cluster(18, settings={"fsync": "on"}, all_databases=True) as primary,
             machine(place, stores=0) as here,

@@ -19,7 +19,9 @@ RUN_US: Final = 86_400_000_000  # a longer pause ends a run of replacements
 AT_ONCE_US: Final = 10_000_000  # between two steps of a program on one file
 _MAX_CANDIDATES: Final = 1000  # for the successor of one file, before its deletion and after it
 _SAMPLED_DELETIONS: Final = 200
-_USUAL_ADDITIONS: Final = 64  # padding makes them differ by up to a block
+_USUAL_ADDITIONS: Final = 64
+_PADDING_BYTES: Final = 16  # by which the additions of one cipher differ
+_MIN_ALIKE: Final = 3
 
 
 class FileChange(NamedTuple):
@@ -145,31 +147,38 @@ class Pairing:
 
         yield from self._nameless(unpaired, [each for each in self._created if each not in taken])
 
-    def _nameless(self, deletions: Sequence[_Deletion], created: Sequence[Version]) -> Iterator[FileReplacement]:
+    def _nameless(self, deletions: Sequence[_Deletion], created: Sequence[Version]) -> list[FileReplacement]:
         """Pair deleted files with new ones of any name that have appeared with them in the same folder.
 
-        A cipher adds about the same number of bytes to each file, and an upload that fits by chance does not.
+        An upload can fit a deleted file by chance. But a cipher adds about the same number of bytes to each file, and
+        makes about as many files as it deletes.
         """
         by_folder: defaultdict[bytes, list[Version]] = defaultdict(list)
         by_size: defaultdict[tuple[bytes, int], list[Version]] = defaultdict(list)
         for each in sorted(created, key=_time):
             by_folder[_folder(each.path)].append(each)
             by_size[_folder(each.path), self._last_sizes[each.path]].append(each)
+        deletions = _without_clean_ups(deletions, by_folder)
         added = Counter(
             self._last_sizes[each.path] - deletion.file.size
             for deletion in deletions[:: len(deletions) // _SAMPLED_DELETIONS + 1]
             for each in _near(by_folder[_folder(deletion.file.path)], deletion)
             if fits_ciphertext(deletion.file.size, self._last_sizes[each.path])
         )
-        usual = [more for more, _ in added.most_common(_USUAL_ADDITIONS)]
+        pairs: dict[int, list[FileReplacement]] = {more: [] for more, _ in added.most_common(_USUAL_ADDITIONS)}
         for deletion in deletions:
             old = deletion.file
-            for more in usual:
+            for more, alike in pairs.items():
                 fitting = by_size.get((_folder(old.path), old.size + more), [])
                 if found := next(_near(fitting, deletion), None):
                     fitting.remove(found)
-                    yield FileReplacement(old, found)
+                    alike.append(FileReplacement(old, found))
                     break
+
+        def is_usual(more: int) -> bool:
+            return sum(len(pairs[other]) for other in pairs if abs(other - more) < _PADDING_BYTES) >= _MIN_ALIKE
+
+        return [each for more in filter(is_usual, pairs) for each in pairs[more]]
 
     def _is_named(self, new: Version, deletion: _Deletion) -> bool:
         """Decide whether a new file succeeds a deleted one by its name, as ``a.pdf.x`` and ``a.x`` do ``a.pdf``."""
@@ -181,6 +190,22 @@ class Pairing:
         if new.path == old.path:
             return new.changed_us >= deletion.at_us
         return new.path.startswith(old.path) or fits_ciphertext(old.size, self._last_sizes[new.path])
+
+
+def _without_clean_ups(deletions: Sequence[_Deletion], created: Mapping[bytes, list[Version]]) -> list[_Deletion]:
+    """Leave out the deletions around which a folder has lost over twice as many files as it has gained."""
+    times: defaultdict[bytes, list[int]] = defaultdict(list)
+    for each in deletions:
+        times[_folder(each.file.path)].append(each.at_us)
+    kept = []
+    for each in deletions:
+        folder = _folder(each.file.path)
+        first_us, end_us = each.at_us - AT_ONCE_US, each.at_us + AT_ONCE_US
+        lost = bisect_left(times[folder], end_us) - bisect_left(times[folder], first_us)
+        gained = bisect_left(created[folder], end_us, key=_time) - bisect_left(created[folder], first_us, key=_time)
+        if lost <= 2 * gained:
+            kept.append(each)
+    return kept
 
 
 def _near(created: Sequence[Version], deletion: _Deletion) -> Iterator[Version]:
