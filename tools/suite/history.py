@@ -52,6 +52,7 @@ _FURTHER = {
         "src/threefold/host/up/",
     ),
     "tests/system/patroni": ("src/threefold/features/patroni/", "tests/support/patroni/"),
+    "tests/system/ransomware": ("src/threefold/recover/damage/", "src/threefold/storage/files/"),
     "tests/system/scenarios": ("src/threefold/features/failover/", "tests/support/sites/"),
     "tests/system/simulation": ("src/threefold/protect/guard/", "src/threefold/storage/quorum/"),
     "tests/system/torture": ("src/threefold/storage/server/",),

@@ -1,7 +1,7 @@
 """Proposes the moment to which the database goes back after damage, with the moments that a person may prefer. Pure.
 
 The proposal is the moment before the first damage, in files or rows. Rows whose text has become ciphertext are
-damage. A migration can drop a table too, so that counts only beside another sign. Otherwise a person decides.
+damage. A migration can drop a table too, so that counts only with another sign. Otherwise a person decides.
 """
 
 from __future__ import annotations

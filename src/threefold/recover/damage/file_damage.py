@@ -3,7 +3,7 @@
 Damage counts only in a *run*, because a person can encrypt a few files too. It also counts only while it lasts: a
 file that has got its content back is left out, and so is a change that a person has accepted.
 
-Where the content cannot tell, a change is *unclear*. It counts beside certain damage, after an attack on the stores,
+Where the content cannot tell, a change is *unclear*. It counts with certain damage, after an attack on the stores,
 or if a good part of the set has changed in that way.
 """
 
@@ -120,7 +120,7 @@ class SetChanges:
         return min(max(self.files // 4, _MASS_FILES[0]), _MASS_FILES[1])
 
     def lasts(self, before: Version, after: Version) -> bool:
-        """Decide whether ``after`` still stands in the place of ``before``, at the journal's end or at the moment."""
+        """Decide whether ``after`` is still in the place of ``before``, at the journal's end or at the moment."""
         repairs = self._copies[before.path, before.data]
         for state, contents, until_us in self._states:
             present = state.get(before.path)
@@ -219,7 +219,7 @@ def file_damage(
         since_us = _with_lead_in(min(starts), damaged, unclear)
         files = [each for each in changed if each.at_us >= since_us]
 
-    # An application's clean-up looks like an attacker's deletions, so these count only beside other signs.
+    # An application's clean-up looks like an attacker's deletions, so these count only with other signs.
     known_us = files[0].at_us - _UNCLEAR_PAUSE_US if files else attacked_us and attacked_us - RUN_US
     if known_us:
         deleted = sorted(unaccepted(changes.deletions()), key=lambda each: each.at_us)
