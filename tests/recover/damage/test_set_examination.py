@@ -164,6 +164,15 @@ async def test_an_upload_with_the_attackers_ending_stays(office) -> None:
     assert (await examined(office))[1] == office.good
 
 
+async def test_a_file_with_an_extension_that_only_the_attacker_uses_is_left_out(office) -> None:
+    before = await fill(office)
+    for number, name in enumerate(before):
+        (office.root / f"{number:x}.crypt").write_bytes(os.urandom(len(before[name]) + 16))
+        (office.root / name).unlink()
+    (office.root / "unpaired.crypt").write_bytes(os.urandom(99_000))
+    assert (await examined(office))[1] == before
+
+
 async def test_deleted_files_come_back_only_beside_another_sign(office) -> None:
     before = await fill(office)
     for name in list(before)[:30]:

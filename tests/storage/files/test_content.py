@@ -52,7 +52,14 @@ def test_ordinary_edits_are_good() -> None:
     assert outcome(opaque, opaque + chance.randbytes(100)) is Outcome.GOOD
     assert outcome(opaque, jpeg(chance)) is Outcome.GOOD
     assert outcome(b"", opaque) is Outcome.GOOD
-    assert outcome(b"%PDF-1.4\n\0" + text[:600], b"%PDF-1.4\n\0" + text[:600] + opaque[:3000]) is not Outcome.DAMAGED
+    assert outcome(b"%PDF-1.4\n\0" + text[:600], b"%PDF-1.4\n\0" + text[:600] + opaque[:3000]) is Outcome.GOOD
+
+
+@pytest.mark.parametrize("make", SAMPLES.values(), ids=SAMPLES)
+def test_the_rest_of_an_upload_is_good(make) -> None:
+    whole = make(Random(6))
+    for length in range(512, len(whole), 97):
+        assert outcome(whole[:length], whole) is Outcome.GOOD
 
 
 def test_a_text_in_another_form_is_not_damaged() -> None:

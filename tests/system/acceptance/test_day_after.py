@@ -88,7 +88,7 @@ async def test_a_person_answers_at_most_eight_questions(shop: Shop, place: Path)
     def counted(question: str, answer: Callable[[str], str]) -> Callable[[str], str]:
         return lambda screen: asked.append(question) or answer(screen)
 
-    looks = [before_the_account, "y"]
+    looks = ["2099-01-01 00:00 UTC", before_the_account, "y"]
     answers = {
         "Recovery passphrase": lambda _: PASSPHRASE,
         "as of that time": lambda _: "",
@@ -108,7 +108,7 @@ async def test_a_person_answers_at_most_eight_questions(shop: Shop, place: Path)
             PGPASSWORD=PASSWORD,
             THREEFOLD_METRICS_LISTEN="off",
         )
-        assert (len(asked) <= 8, looks) == (True, [])  # although the person has looked twice
+        assert (len(asked) - 1 <= 8, looks) == (True, [])  # one time was too late, and the person has looked twice
         assert "crm: protected" in screen
         assert await names_in(database) == sorted(good)
         assert shop.files() == good

@@ -51,7 +51,7 @@ from threefold.host.systemd.systemctl import systemctl
 from threefold.host.up.up_lock import is_free
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.parsing import text_file
@@ -62,6 +62,7 @@ from threefold.recover.folder.marker import Marker, read_marker
 from threefold.recover.machine.first_checks import check_first, sole_recovery
 from threefold.recover.plan.targets import parse_target
 from threefold.recover.point.stored_histories import has_history
+from threefold.recover.reuse.outdated import recovered_moment
 from threefold.recover.sheet.file_format import from_text
 from threefold.recover.sheet.machine_steps import port_of
 from threefold.recover.sheet.recovery_sheet import default_data_folder, facts_of_stores
@@ -416,15 +417,16 @@ class _WholeRun:
     def _protect_anew(self, terminal: _WholeTerminal) -> None:
         """Let the user look at the recovered data, and protect it with new keys in a new folder."""
         facts, lines = terminal.result
+        if self._record.successor and _has_successor(self._record):  # for the commands in the result
+            use_settings(self._record.successor / local_files.SETTINGS)
         if self._output.as_json:
             self._output.line("recovered", facts)
         else:
             self._output.report({}, *lines)
         if self._changes_keys and self._day.can_look and not self._record.is_approved:
-            if earlier := self._day.look():
-                self._given = _changed(self._given, to=earlier, file_versions=None)  # the files go back too
-                self._save(goes_back=True)
-                self._recover(Marker())
+            moment = recovered_moment(self._into)
+            if earlier := self._day.look(moment.at or moment.committed_at or SystemClock().now()):
+                self._go_back(earlier)
                 return
             self._save(is_approved=True)
         successor = self._record.successor if _has_successor(self._record) else None
@@ -446,6 +448,20 @@ class _WholeRun:
         let_in = up.let_people_in(self._record.services, obstacle)
         self._end(({**facts, **new_facts}, new_lines), let_in, steps)
         self._save(is_done=True)  # only now, so that a repeated command shows the passphrase
+
+    def _go_back(self, earlier: str) -> None:
+        """Replace the database and the files by those of an earlier time. If the stores lack it, forget that time."""
+        chosen = self._given
+        self._given = _changed(chosen, to=earlier, file_versions=None)
+        self._save(goes_back=True)
+        try:
+            self._recover(Marker())
+        except (BadInput, NotFound) as error:
+            if self._record.goes_back:
+                self._given = chosen
+                self._save()
+                error.hint = "the database is stopped; repeat the command to return to the state that you looked at"
+            raise
 
     async def _restore(
         self, given: RecoverOptions, order: RecoveryOrder, terminal: RecoveryTerminal, earlier: Marker

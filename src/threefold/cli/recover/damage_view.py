@@ -145,7 +145,7 @@ def _rows(candidate: DatabaseState) -> str:
 def set_damage_lines(found: RecoveredSet) -> list[str]:
     """Say which versions the damaged files of a recovered set have, and where the others are."""
     good = found.good
-    if good is None:
+    if good is None or not (good.damaged.count or good.unclear.count):
         return []
     damaged, unclear = plural(good.damaged.count, "file"), plural(good.unclear.count, "file")
     lines = []
@@ -181,7 +181,7 @@ def verdict_after_damage(verdict: Verdict, sets: Sequence[RecoveredSet], *, is_l
         )
     if is_latest:
         sentences.append(
-            f"Files were rewritten from {_second(since)} on, and the database has any saves after that too. "
+            f"Files were rewritten from {_second(since)} on. The database includes the saves after that. "
             f"For the state before, recover with --to {iso_milliseconds(since)} --file-versions good."
         )
     return Verdict(verdict.as_of, " ".join(sentences), is_warning=True) if sentences else verdict

@@ -10,7 +10,7 @@ import shutil
 import tempfile
 from contextlib import ExitStack, suppress
 from dataclasses import replace
-from datetime import datetime
+from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
@@ -31,6 +31,7 @@ from threefold.host.init.create import new_passphrase, write_secret
 from threefold.host.init.dialogue import Dialogue
 from threefold.host.init.from_stores.from_file import UnlockedFile, stores_of_file
 from threefold.host.init.from_stores.given import GivenStore
+from threefold.host.init.from_stores.waiting_settings import waiting_settings
 from threefold.host.init.lock_out import LockOut
 from threefold.host.init.successor_system import creating_successor, require_recovered
 from threefold.host.recovering.machine_plan import WholeRecovery
@@ -41,7 +42,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.words import together
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.attack.attack_evidence import TraceSearch
-from threefold.recover.plan.targets import parse_target
+from threefold.recover.plan.targets import Time, parse_target
 from threefold.recover.sheet.recovery_sheet import write_sheet
 from threefold.recover.sheet.server_facts import ServerFacts
 from threefold.settings.sections.sections import Settings, load
@@ -49,8 +50,7 @@ from threefold.storage.stores.keeping import ATTACK_PAGE
 
 _NOW: Final = "now"
 _LOOK: Final = (
-    "The application is not started yet. In another terminal, look at the newest rows with psql, and at the files. "
-    "If they are damaged, type an earlier time, such as 2027-01-04 02:00 UTC."
+    "The application is not started yet. In another terminal, look at the newest rows with psql, and at the files."
 )
 
 
@@ -196,19 +196,22 @@ class DayAfter:
         """Return whether a person is asked about the recovered data."""
         return self._dialogue.interactive
 
-    def look(self) -> str | None:
-        """Let the user look at the data. Returns an earlier target, or None if it is good. Raises Refused."""
-        self._dialogue.say(f"\n{_LOOK}")
-        while (answer := self._dialogue.ask("Is the data good? [y, a time, or Enter for later]")).lower() not in {
-            "y",
-            "yes",
-        }:
+    def look(self, recovered: datetime) -> str | None:
+        """Let the user look at the data of this moment. Returns an earlier target, or None if it is good.
+
+        Raises Refused if the user puts that off.
+        """
+        example = f"{recovered.astimezone(UTC) - timedelta(minutes=10):%Y-%m-%d %H:%M} UTC"
+        self._dialogue.say(f"\n{_LOOK} If they are damaged, type an earlier time, such as {example}.")
+        question = "Is the data good? [y, a time, or Enter for later]"
+        while (answer := self._dialogue.ask(question)).lower() not in {"y", "yes"}:
             if not answer:
                 raise Refused("the data is recovered, but not protected yet", hint="to go on, repeat the command")
             with suppress(BadInput):
-                parse_target(answer)
-                return answer
-            self._dialogue.say("Type y, or a time with its zone.")
+                target = parse_target(answer)
+                if not isinstance(target, Time) or target.at < recovered:
+                    return answer
+            self._dialogue.say(f"Type y, or a time before {iso_milliseconds(recovered)}, with its zone.")
         return None
 
     def begin_anew(self, folder: Path, record: WholeRecovery) -> None:
@@ -241,6 +244,12 @@ class DayAfter:
         lines = ["", f"[bold]{escape(str(folder))}[/] has the new keys. Your old recovery file and sheet are outdated."]
         lines += keeping_lines(settings, file, sheet)
         steps = [STILL_KNOWN]
+        if any(each.is_for_alerts for each in waiting_settings(config)):
+            steps.insert(
+                0,
+                "Alerts are off. The warning above has the command for "
+                "them. Run it before you fetch the recovery file, and then:  threefold keys sheet",
+            )
         with suppress(FileNotFoundError):
             kept = folder / local_files.NEW_PASSPHRASE
             facts["passphrase"] = kept.read_text().strip()
@@ -252,5 +261,7 @@ class DayAfter:
             hosts_by_command.setdefault(expiry_command(store, "resume"), []).append(store.host)
         for command, hosts in hosts_by_command.items():
             steps.append(f"When you no longer need an earlier time, run on {together(hosts)}:  {command}")
-        steps.append(f"Then enable the bucket's rule again, and remove the old copies: {ATTACK_PAGE}#clean-up")
+        has_bucket = any(not each.kind.has_keeper for each in settings.store)
+        rule = "enable the bucket's rule again, and " if has_bucket else ""
+        steps.append(f"Then {rule}remove the old copies: {ATTACK_PAGE}#clean-up")
         return facts, lines, list(map(escape, steps))

@@ -121,7 +121,7 @@ def choose_good_state(damage: AttackDamage, given: RecoverOptions) -> GoodState:
 
 
 def _takes_earlier_versions(dialogue: Dialogue) -> bool:
-    question = "Take the earlier versions of those files? Say no if it was your own work [Y/n]"
+    question = "Take the earlier versions where the content cannot tell? [Y/n]"
     while (answer := dialogue.ask(question).lower()) not in {"", "y", "yes", "n", "no"}:
         pass
     return not answer.startswith("n")

@@ -69,12 +69,15 @@ class LockOutDialog:
                 break
             self._dialogue.say(f"\n{text}\n")
             typed = [self._get_bucket_key(each.given, self._dialogue) for each in pending if not each.has_new_key]
-            if not any(typed) and self._dialogue.ask("Press Enter when that is done, or type 'later'"):
-                break
+            answer = "" if any(typed) else self._dialogue.ask("Press Enter when that is done, or type 'later'")
             execute(self.lock_out.test(pending), self._output)
             locked = [each for each in pending if each.state is KeyState.LOCKED]
             if tested := [each.given.name for each in locked if each.knows_stolen_key]:
                 self._output.note(f"on {together(tested)}, the new key works and the stolen one does not")
+            if answer.lower() == "later":
+                break
+            if left := [each.given.name for each in pending if each not in locked]:
+                self._output.note(f"the attacker is not locked out of {together(left)} yet")
         if self._output.as_json:
             self._output.line("lock_out", {"stores": list(map(self._facts, self.lock_out.members))})
 

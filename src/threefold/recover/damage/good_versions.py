@@ -7,9 +7,9 @@ deleted during the attack comes back too. A version that is not used stays in th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field
-from posixpath import dirname
+from posixpath import dirname, splitext
 from typing import Any
 
 from threefold.kernel.file_versions import FileVersions
@@ -18,7 +18,7 @@ from threefold.recover.damage.file_damage import FileDamage
 from threefold.storage.files.choice import NO_LIMIT, Chooser, Chosen, Moment, Why
 from threefold.storage.files.content import Outcome
 from threefold.storage.files.file_version import Kind, Version, decode, microseconds, time_of
-from threefold.storage.files.replacements import AT_ONCE_US, RUN_US, FileReplacement
+from threefold.storage.files.replacements import AT_ONCE_US, MIN_DAMAGED_FILES, RUN_US, FileReplacement
 from threefold.storage.files.version_table import VersionTable
 
 
@@ -58,7 +58,7 @@ def good_versions(
     until_us = NO_LIMIT if goes_on or moment.at is None else microseconds(moment.at)
     last_us = max(version.changed_us for each in damage.files for version in each.later or [each.before])
     result = GoodVersions(damage.since_us, max(last_us, damage.files[-1].at_us), rule or FileVersions.GOOD)
-    rules = _Rules(damage, table.records, takes_unclear=rule is FileVersions.UNCLEAR)
+    rules = _Rules(damage, table, takes_unclear=rule is FileVersions.UNCLEAR)
     for _, records in table.walk():
         versions = list(map(decode, records))
         stored = chooser.choose(versions)
@@ -93,7 +93,7 @@ def _up_to(history: Sequence[Version], until_us: int, stored: Chosen | None) -> 
 class _Rules:
     """Knows the versions and the names that an attack has made, and chooses a path's version without them."""
 
-    def __init__(self, damage: FileDamage, exists: Callable[[bytes], object], *, takes_unclear: bool) -> None:
+    def __init__(self, damage: FileDamage, table: VersionTable, *, takes_unclear: bool) -> None:
         hit = [each for each in damage.files if each.outcome is Outcome.DAMAGED or not takes_unclear]
         self._since_us = hit[0].at_us if hit else NO_LIMIT
         self._bad = {version for each in hit for version in each.later}
@@ -112,7 +112,14 @@ class _Rules:
         in_own_folder = [each for each in lasting if dirname(each.before.path) == dirname(each.after.path)]
         self._renamed = {each.before.path for each in (*hostile, *in_own_folder)}
         self._new_names = {each.after.path for each in hostile}
-        self._exists = exists
+        self._table = table
+
+        # If no earlier file has the extension of the attacker's files, any new file with it is the attacker's.
+        extensions = Counter(splitext(each.after.path)[1] for each in succeeded if each.after.path != each.before.path)
+        self._extensions = {each for each, count in extensions.items() if each and count >= MIN_DAMAGED_FILES}
+        for key, records in table.walk() if self._extensions else ():
+            if key.endswith(tuple(self._extensions)) and decode(records[0]).changed_us < self._since_us - AT_ONCE_US:
+                self._extensions.discard(splitext(bytes(key))[1])
         self._moved = {each.before.path for each in moves} - {each.before.path for each in hit}
 
     def is_unclear(self, version: Version) -> bool:
@@ -140,12 +147,13 @@ class _Rules:
         return None
 
     def _is_attackers_name(self, first: Version) -> bool:
-        """Decide whether a path is another file's with the attacker's ending. An upload can have that ending too."""
+        """Decide whether the attacker has made a path. Its ending alone does not show that, if uploads have it too."""
         if first.path in self._new_names:
             return True
         if first.changed_us < self._since_us - AT_ONCE_US:
             return False
-        return any(first.path.endswith(each) and self._exists(first.path.removesuffix(each)) for each in self._endings)
+        stems = (first.path.removesuffix(each) for each in self._endings if first.path.endswith(each))
+        return splitext(first.path)[1] in self._extensions or any(map(self._table.records, stems))
 
     def _is_bad(self, version: Version) -> bool:
         has_bad_data = version.changed_us >= self._since_us - AT_ONCE_US and version.data in self._bad_data

@@ -54,13 +54,14 @@ class FileContent(NamedTuple):
     """What a version of a file looks like.
 
     ``type`` identifies its format, and is empty if it has none that is known. ``random_share`` is the share of its
-    first blocks that look random.
+    first blocks that look random, and ``checksums`` has one for each whole block among them.
     """
 
     size: int
     type: bytes = b""
     start: bytes = b""
     random_share: float = 0.0
+    checksums: bytes = b""
 
     @property
     def is_opaque(self) -> bool:
@@ -70,19 +71,20 @@ class FileContent(NamedTuple):
 
 def content_of(first_chunk: bytes, size: int) -> FileContent:
     """Describe a file of ``size`` bytes by its first chunk."""
-    start = first_chunk[:_START_BYTES]
     if not first_chunk:
         return FileContent(size)
+    sample = first_chunk[:_SAMPLE_BYTES]
+    untyped = FileContent(size, b"", first_chunk[:_START_BYTES], checksums=_checksums(sample))
     signatures = _signatures(first_chunk)
-    if _declares_encryption(first_chunk, signatures) or _is_encoded_ciphertext(first_chunk[:_SAMPLE_BYTES]):
-        return FileContent(size, b"", start, random_share=1.0)
+    if _declares_encryption(first_chunk, signatures) or _is_encoded_ciphertext(sample):
+        return untyped._replace(random_share=1.0)
     shortest = min((each.byte_match for each in signatures), key=len, default=b"")
     text = _type_of_text(first_chunk)
     if text == _TEXT or (text and not shortest):
-        return FileContent(size, text, start)
+        return untyped._replace(type=text)
     if not shortest and _is_zlib(first_chunk):
         shortest = _ZLIB
-    return FileContent(size, shortest, start, _random_share(first_chunk[:_SAMPLE_BYTES]))
+    return untyped._replace(type=shortest, random_share=_random_share(sample))
 
 
 def fits_ciphertext(before: int, after: int) -> bool:
@@ -92,7 +94,7 @@ def fits_ciphertext(before: int, after: int) -> bool:
 
 def outcome_of(before: FileContent, after: FileContent) -> Outcome:
     """Judge the version ``after``, which has replaced ``before``."""
-    if not before.size:
+    if not before.size or _is_continued(before, after):
         return Outcome.GOOD
     if not after.size:
         return Outcome.UNCLEAR  # as after the rotation of a log
@@ -104,7 +106,7 @@ def outcome_of(before: FileContent, after: FileContent) -> Outcome:
         return Outcome.DAMAGED if is_scrambled else Outcome.UNCLEAR
     if _has_become_random(before, after):
         return Outcome.DAMAGED if fits or not before.random_share else Outcome.UNCLEAR
-    if after.start == before.start:  # as when an upload goes on
+    if after.start == before.start:
         return Outcome.UNCLEAR if after.random_share and after.size == before.size else Outcome.GOOD
     return Outcome.UNCLEAR if fits or after.random_share else Outcome.GOOD
 
@@ -135,13 +137,17 @@ def _has_scrambled_start(content: FileContent) -> bool:
 
 
 def _has_become_random(before: FileContent, after: FileContent) -> bool:
-    """Decide whether a good part of a file has become random, and not only what was appended to it."""
-    old_share_of_sample = min(before.size, _SAMPLE_BYTES) / min(after.size, _SAMPLE_BYTES)
-    is_appended_to = after.start == before.start and old_share_of_sample < 1
-    explained = before.random_share
-    if is_appended_to:
-        explained = before.random_share * old_share_of_sample + 1 - old_share_of_sample
-    return after.random_share - explained >= _MORE_RANDOM
+    return after.random_share - before.random_share >= _MORE_RANDOM
+
+
+def _is_continued(before: FileContent, after: FileContent) -> bool:
+    """Decide whether ``after`` only continues ``before``, as when an upload was stored while it was written."""
+    return after.size > before.size and bool(before.checksums) and after.checksums.startswith(before.checksums)
+
+
+def _checksums(sample: bytes) -> bytes:
+    ends = range(_BLOCK_BYTES, len(sample) + 1, _BLOCK_BYTES)
+    return b"".join(zlib.crc32(sample[end - _BLOCK_BYTES : end]).to_bytes(4)[:2] for end in ends)
 
 
 def _signatures(data: bytes) -> list[puremagic.PureMagicWithConfidence]:
