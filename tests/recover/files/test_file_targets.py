@@ -162,7 +162,8 @@ async def test_the_settings_of_this_machine_decide_the_owners(tmp_path: Path) ->
     written = WrittenSet(source=str(live := tmp_path / "live"))
     await written.store({b"": FOLDER, b"a": b"1"}, user=b"root", uid=4242)
     table = SimpleNamespace(name="docs", path=str(live), is_bucket=False, owners="number", follow=())
-    settings: Any = SimpleNamespace(files=[table], folder=tmp_path / "dr", path=Path)
+    system = SimpleNamespace(as_of=None, accept=())
+    settings: Any = SimpleNamespace(files=[table], folder=tmp_path / "dr", path=Path, system=system)
     owners = _with_settings(FilesRequest(tmp_path / "data"), settings).configured_owners
     await _recover(written.stores, tmp_path, configured_owners=owners)
     assert (live / "a").stat().st_uid == 4242
