@@ -34,7 +34,8 @@ def compile_readers() -> Path | None:
         return module
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, f"{name}.py").write_text(readers["source"](), encoding="utf-8")
-        command = [sys.executable, "-m", "mypyc", f"{name}.py"]
+        # A build has none of the package's libraries. The readers use them only through modules that stay Python.
+        command = [sys.executable, "-m", "mypyc", "--ignore-missing-imports", f"{name}.py"]
         environment = {**os.environ, "MYPYPATH": str(_SOURCES), "MYPYC_DEBUG_LEVEL": "0"}
         done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, errors="replace", check=False)
         if done.returncode != 0:
