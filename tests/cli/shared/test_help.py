@@ -30,7 +30,7 @@ sys.stderr.write(" ".join(sys.modules))
 """
 _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
 _LIGHT = re.compile(
-    r"threefold\.(kernel(\.(errors|report|version|installation|local_files|store_kinds))?"
+    r"threefold\.(kernel(\.(errors|report|version|installation|local_files|store_kinds|file_versions))?"
     r"|kernel\.network(\.loopback)?|kernel\.protocols(\.phone_address)?|health(\.alerts(\.channel_kinds)?)?"
     r"|kernel\.output(\.(finding|hints|remedy|user_shell))?|kernel\.process(\.process_image)?"
     r"|cli(\.\w+(\.options)?|\.shared\.(channel_options|find_settings|help|invocation|log_mode|past_folder|settings_options))?)"

@@ -11,8 +11,6 @@ from typing import Final
 
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput, Refused
-from threefold.kernel.parsing.text_file import read_text
-from threefold.kernel.parsing.toml_text import parse_toml
 
 # A verb stands for all its subcommands. `service install` finds its settings itself, and then calls `refuse_past`.
 _NEED_THE_PRESENT: Final = frozenset(
@@ -54,6 +52,9 @@ def refuse_past(config: Path) -> None:
 
 def _has_as_of(config: Path) -> bool:
     """Look for the setting without validating the file. The command itself reports a file that it cannot read."""
+    from threefold.kernel.parsing.text_file import read_text  # noqa: PLC0415 - the help does not need them
+    from threefold.kernel.parsing.toml_text import parse_toml  # noqa: PLC0415
+
     try:
         return "as_of" in parse_toml(read_text(config), str(config))["system"]
     except (BadInput, KeyError, TypeError):

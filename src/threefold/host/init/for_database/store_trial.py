@@ -93,7 +93,8 @@ async def run_trial(settings: Settings, dsn: str | None, clock: Clock) -> Trial:
     passed = [store for store in settings.store if store.name not in trial.failed]
     trial = replace(trial, keeping=tuple(await probe_keeping(settings, passed, clock)))
     if not trial.failed:
-        trial = replace(trial, clocks=tuple(await ClockCheck(settings, clock).check()))
+        with suppress(ThreefoldError):  # `check` compares them too
+            trial = replace(trial, clocks=tuple(await ClockCheck(settings, clock).check()))
     if dsn and first:
         with suppress(ThreefoldError):
             trial = replace(trial, activity=await _activity_since(first, dsn, clock))
