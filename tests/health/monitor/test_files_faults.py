@@ -12,6 +12,7 @@ import pytest
 from tests.support.monitoring.promtool import check_query
 from tests.support.monitoring.simulation import KEYRING, WAITING, Node, World, world
 from threefold.health.monitor.files_faults import FilesFaults
+from threefold.kernel.output.words import without_data
 from threefold.protect.primary.agent_links import AgentLink
 from threefold.protect.reports.files_beacon import AgentStatus, SetStatus, WantedSet, files_problem, write_agent
 
@@ -48,6 +49,36 @@ async def test_a_problem_lasts_until_a_running_agent_no_longer_reports_it(world:
     world.commits = replace(WAITING, agents=(LINK,))
     await _report(world)
     assert sorted(await world.after(90)) == [f"files-agent/{NAME} ended", f"files/media/{kind} ended"]
+
+
+async def test_no_message_names_a_file(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    node = await _leader(world)
+    sent = []
+
+    async def deliver(channel: object, message: object, now: object) -> str:
+        sent.append(repr(message))
+        return ""
+
+    monkeypatch.setattr("threefold.health.alerts.notifier.deliver", deliver)
+    name = "diagnosis-Ada-Lovelace.pdf"
+    kinds = ("root-missing", "unreadable", "link-out", "open-file", "busy-file", "failing", "of-a-later-version")
+    problems = tuple(files_problem(kind, f"{name} is at fault", f"exclude {name}", count=7) for kind in kinds)
+    backlog = {"pending_files": 1, "pending_paths": (name,), "pending_since": world.clock.now().isoformat()}
+    await _report(world, problems=problems, **backlog)
+    await world.after(700)
+
+    text = "\n".join(sent)
+    for words in ("7 files open", "7 links", "store 7 files", "the lag exceeds", "threefold status"):
+        assert words in text
+    assert "Lovelace" not in text + node.monitor.not_protecting() + repr(list(node.monitor.samples()))
+
+
+def test_an_unexpected_error_names_no_file(tmp_path: Path) -> None:
+    with pytest.raises(OSError, match="Lovelace") as raised:
+        (tmp_path / "Lovelace.pdf").read_bytes()
+    text = without_data(raised.value)
+    assert text.startswith("unexpected error: FileNotFoundError (No such file or directory) in ")
+    assert "Lovelace" not in text
 
 
 async def test_a_slow_upload_gives_no_alert(world: World) -> None:

@@ -19,7 +19,7 @@ from threefold.features.drill.setup import DrillSetup
 from threefold.features.drill.step_log import StepLog
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.output.progress import Progress
-from threefold.kernel.output.words import first_line
+from threefold.kernel.output.words import first_line, without_data
 from threefold.kernel.process.tasks import cancel_and_wait
 
 _KILLED = "the drill's process was killed, or its machine stopped"
@@ -166,4 +166,4 @@ def _failure(step: str, error: BaseException) -> DrillFailure:
         return DrillFailure(step, error.message, error.hint)
     if isinstance(error, psycopg.Error):
         return DrillFailure(step, f"a query on the copy failed: {first_line(error)}", "run the drill again")
-    return DrillFailure(step, f"unexpected error: {type(error).__name__}: {error}", "please report this")
+    return DrillFailure(step, without_data(error), "please report this")

@@ -23,7 +23,7 @@ from threefold.features.standby.files_place import CopyPlace, admit_application,
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.progress import NoProgress, Progress
-from threefold.kernel.output.words import plural
+from threefold.kernel.output.words import plural, without_data
 from threefold.kernel.report import Report
 from threefold.protect.files.late_restore.record import remove_record
 from threefold.protect.files.restoring.files_doubts import gap_notes
@@ -149,7 +149,7 @@ class FilesCopy:
             except ThreefoldError as error:
                 self._record_failure(error)
             except Exception as error:  # noqa: BLE001 - the database's standby goes on, and the status has the reason
-                self._record_failure(Refused(f"{type(error).__name__}: {error}"))
+                self._record_failure(Refused(without_data(error)))
                 await self.close()
             await self._clock.sleep(_FOLLOW_INTERVAL_S)
 

@@ -24,6 +24,7 @@ from threefold.kernel.output.finding import ANY_ORIGIN, Finding, Severity
 from threefold.kernel.output.metrics import Metric, Sample
 from threefold.kernel.output.words import exact_duration
 from threefold.protect.reports.files_beacon import BeaconSeen, FilesProblemKind, WantedSet
+from threefold.protect.reports.nameless_beacon import without_names
 from threefold.protect.reports.suspected_attack import IN_FILES
 from threefold.recover.estimate.current_estimate import ReportedFiles, stored_files
 
@@ -145,8 +146,13 @@ class FilesFaults:
         return stored_files(self.sets, self._seen())
 
     def _seen(self) -> dict[str, BeaconSeen]:
-        names = (each.standby for each in self.sets)
-        return {name: seen for name in names if (seen := self._beacons.value(FILES_AGENT.about(name)))}
+        """Return the agents' beacons without the names of files, because the findings leave the machine."""
+        found = {}
+        for each in self.sets:
+            if seen := self._beacons.value(FILES_AGENT.about(each.standby)):
+                agent, is_certain = seen
+                found[each.standby] = (agent and without_names(agent), is_certain)
+        return found
 
     def _faults(self, condition: SetCondition) -> dict[str, Finding | None]:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""

@@ -109,6 +109,7 @@ class Finding:
     traits: tuple[Trait, ...] = ()
     host: str = ""  # of the process that is concerned
     names: tuple[str, ...] = ()  # what the cause lists, such as the settings that have changed
+    count: int = 1  # of the files that are concerned, for a text that must not name them
 
     # The words for a newcomer. Each is needed only if it differs from the text above.
     plain_cause: str = ""  # without terms such as "leader", "epoch" or "guard"

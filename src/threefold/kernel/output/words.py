@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from datetime import UTC, datetime, timedelta
+from traceback import extract_tb
 from typing import Final
 
 _UNITS: Final = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
@@ -80,6 +81,18 @@ def first_line(error: BaseException) -> str:
     The following lines of PostgreSQL's errors may quote rows.
     """
     return " ".join(str(error).strip().partition("\n")[0].split()) or type(error).__name__
+
+
+def without_data(error: BaseException) -> str:
+    """Describe an unexpected error by its class and its place in the code, for a text that leaves the machine.
+
+    Its message may have the name of a file or the value of a row.
+    """
+    words = [f"unexpected error: {type(error).__name__}"]
+    if isinstance(error, OSError) and error.strerror:
+        words.append(f"({error.strerror})")
+    words += [f"in {frame.name}, line {frame.lineno}" for frame in extract_tb(error.__traceback__)[-1:]]
+    return " ".join(words)
 
 
 def shown_path(path: str) -> str:

@@ -40,10 +40,13 @@ class FilesProblemKind(StrEnum):
     FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
 
 
-def files_problem(kind: str, cause: str, remedy: str = "") -> Finding:
-    """Report a problem of a set. Its id is ``kind``: a `FilesProblemKind`, or one of a later version."""
+def files_problem(kind: str, cause: str, remedy: str = "", *, count: int = 1) -> Finding:
+    """Report a problem of a set. Its id is ``kind``: a `FilesProblemKind`, or one of a later version.
+
+    An alert has only the kind and the ``count`` of the files, if the texts can name one (nameless_beacon.py).
+    """
     is_critical = kind in {FilesProblemKind.FAILING, FilesProblemKind.ENCRYPTED}
-    return Finding(kind, Severity.CRITICAL if is_critical else Severity.WARNING, cause, remedy)
+    return Finding(kind, Severity.CRITICAL if is_critical else Severity.WARNING, cause, remedy, count=count)
 
 
 def files_failure(error: ThreefoldError) -> Finding:

@@ -50,6 +50,8 @@ def facts_record(finding: Finding) -> dict[str, Any]:
     """Convert the facts that are set. The leader writes its beacon every two seconds, so the others are left out."""
     names = ("origin", "explained_by", "blocks_commits", "traits", *_NAME_FACTS, *_TEXT_FACTS)
     facts = {name: value for name in names if (value := getattr(finding, name))}
+    if finding.count != 1:
+        facts["count"] = finding.count
     parts = [_part_record(each) for each in parts_of(finding.remedy)]
     if not all(isinstance(each, str) for each in parts):
         facts["remedy"] = parts
@@ -70,6 +72,7 @@ def with_facts(finding: Finding, facts: Mapping[str, Any] | None) -> Finding:
         origin=origins.get(facts.get("origin", "")),
         explained_by=tuple(origins[each] for each in facts.get("explained_by", ()) if each in origins),
         blocks_commits=bool(facts.get("blocks_commits")),
+        count=facts.get("count", 1),
         traits=tuple(traits[each] for each in facts.get("traits", ()) if each in traits),
         **words,
     )

@@ -191,7 +191,7 @@ async def test_an_invalid_key_affects_only_its_folder(objects: Objects, name: st
     assert str(found.pop("a/b")).endswith("is no valid path")
     assert found == scan(objects.source("a/b")) == {"a": _FOLDER, "a/d": b"2", "e": _FOLDER, "e/f": b"3"}
     await objects.put_odd(name)
-    with pytest.raises(Unavailable, match="is no valid path") as refused:
+    with pytest.raises(BadInput, match="is no valid path") as refused:
         scan(objects.source())
     assert text.removesuffix("x") in refused.value.message
 

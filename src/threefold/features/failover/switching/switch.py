@@ -344,12 +344,13 @@ async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: E
             files = await _completed_files(deps, switch, copy)
         except (Unavailable, Fenced) as error:
             log = None  # other stores may answer by the next attempt
-            _held_up(deps, "the standby is not complete yet", error)
             if switch.planned and (deps.clock.monotonic() > until or isinstance(error, FilesLacking)):
                 # Only the source can serve now: let it continue.
                 why = f"the standby cannot reach the log's end: {error.message}"
                 switch = await deps.journal.propose(switch, StepKind.ABANDONED, why=why)
                 _raise_if_abandoned(switch)
+            if not isinstance(error, FilesLacking):  # that one names a file, and the reason can reach an alert
+                _held_up(deps, "the standby is not complete yet", error)
             await deps.clock.sleep(_RETRY_S if isinstance(error, FilesIncomplete) else _POLL_S)
             switch = await _refresh(deps, switch)
             _raise_if_abandoned(switch)

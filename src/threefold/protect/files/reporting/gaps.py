@@ -182,7 +182,7 @@ class GapBook:
             noticed += _limited([*reasons, *left])
             accepted += [_summary(left)] if left else []
             if reasons and kind in _PROBLEMS:
-                problems.append(files_problem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint))
+                problems.append(files_problem(_PROBLEMS[kind], _summary(reasons), reasons[0].hint, count=len(reasons)))
         self.problems, self.accepted = tuple(problems), tuple(accepted)
         self._keep_lasting(noticed, began_us, now_us)
 

@@ -195,4 +195,5 @@ class SetObservations:
                 FilesProblemKind.UNREADABLE,
                 f"not protected, because {cause}: {shown(path) or self._location} ({reason}){more}",
                 f"{remedy}, or add the path to `exclude`",
+                count=len(self.unreadable),
             )

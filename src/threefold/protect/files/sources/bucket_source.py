@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final
 import obstore
 from obstore.exceptions import BaseError, InvalidPathError
 
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.protect.files.sources.file_source import Opened, Stat, excluding
 from threefold.protect.files.sources.path_changes import ancestors
 from threefold.storage.files.file_version import Kind, below, microseconds, shown, sort_key
@@ -191,14 +191,14 @@ class BucketSource:
                 self._access = access
 
     def _scan(self) -> None:
-        """List the whole prefix, and replace the previous listing only if that succeeds. Raises Unavailable."""
+        """List the whole prefix, and replace the previous listing only if that succeeds. Raises ThreefoldError."""
         self._follow_key()
         listing = BucketListing()
         try:
             self._list(b"", listing)
         except InvalidPathError as error:
             hint = "rename or delete that object; until then no change in the bucket is stored"
-            raise Unavailable(f"cannot list {self._url}: {_invalid_key(error)}", hint=hint) from None
+            raise BadInput(f"cannot list {self._url}: {_invalid_key(error)}", hint=hint) from None
         except _ERRORS as error:
             raise self._unavailable("list", failure_of(error)) from None
         self._absent = {path: stat for path, stat in self._absent.copy().items() if listing.stat(path) == stat}
