@@ -97,6 +97,10 @@ class Damaged(ThreefoldError):
     """The data differs from what was written, or cannot be decrypted with the key."""
 
 
+class KnownLoss(ThreefoldError):
+    """A recovery is finished and can be used, but it lacks saved data. Repeating it brings nothing more."""
+
+
 class UnknownMasterKey(Damaged, kind="OtherKey"):
     """The data is encrypted with a master key that is not in the keyring.
 

@@ -32,7 +32,7 @@ from threefold.recover.conf_overrides import HISTORY_MARKS, REPLAYING
 from threefold.recover.files.files_moment import moment_of
 from threefold.recover.files.last_saves import LastSaves, last_saves
 from threefold.recover.folder.durable_writes import disk_errors
-from threefold.recover.folder.marker import PendingFiles, SavedVerdict, editing_marker, read_marker
+from threefold.recover.folder.marker import PendingFiles, editing_marker, read_marker
 from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.machine.sort_history import later_machines
 from threefold.recover.plan.replay_plan import ReplayPlan
@@ -342,7 +342,7 @@ class Placement:
         marker = preparation.marker
         marker.reused = None  # only an unfinished recovery has claimed folders
         marker.isolated = self.connections.isolated
-        marker.verdict = SavedVerdict(as_of=verdict.as_of, loss=verdict.loss, is_warning=verdict.is_warning)
+        marker.verdict = verdict.saved()
         marker.moment = moment_json(self.moment(self.planned.plan, stop))
         if self.request.files:
             marker.files = self._pending_files(self.planned.plan, stop)

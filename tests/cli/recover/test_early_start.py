@@ -13,6 +13,7 @@ from threefold.cli.shared.output import Output
 from threefold.host.recovering.files_step import FilesOutcome, sets_that_may_follow
 from threefold.kernel.errors import Damaged
 from threefold.recover.files.files_request import RecoveredSet
+from threefold.recover.point.verdict import Verdict
 
 
 def _terminal(monkeypatch: pytest.MonkeyPatch, facts: dict[str, Any], *, as_json: bool) -> run.RecoveryTerminal:
@@ -23,7 +24,7 @@ def _terminal(monkeypatch: pytest.MonkeyPatch, facts: dict[str, Any], *, as_json
 
 
 def _outcome(files: FilesOutcome) -> Any:
-    return SimpleNamespace(files=files)
+    return SimpleNamespace(files=files, verdict=Verdict())
 
 
 @pytest.mark.parametrize(

@@ -86,8 +86,8 @@ async def test_status_shows_the_damage_until_a_snapshot_finds_it_gone() -> None:
         assert "public.archive" in marked["damaged_pages"][0]["relation"]
         assert (await here.done("list"))["snapshots"][-1]["damaged_pages"] == marked["damaged_pages"]
         assert (await here.done("recover", "--into", here.home / "intact"))["snapshot"] == changes["id"]
-        chosen = await here.done("recover", "--into", here.home / "marked", "--snapshot", marked["id"])
-        assert chosen["damaged_pages"] == marked["damaged_pages"]
+        error = await here.refused("recover", "--into", here.home / "marked", "--snapshot", marked["id"])
+        assert error["kind"] == "KnownLoss"
         await here.refused("snapshot")  # it does not inherit the page from the marked one
 
         await here.primary.sql("DROP TABLE archive")

@@ -10,14 +10,18 @@ from unittest.mock import Mock
 import pytest
 
 from tests.support.plain_output import lapses
-from threefold.cli.recover.final_report import earlier_run_lines
+from threefold.kernel.errors import Damaged, KnownLoss
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.output.notes import FilesDoubt
-from threefold.recover.folder.marker import Marker
+from threefold.kernel.output.notes import FilesDoubt, Lack, Omission
+from threefold.protect.files.restoring.files_doubts import Doubts
+from threefold.protect.files.rows.lacking_files import LackCause
+from threefold.recover.files.files_losses import losses_of
+from threefold.recover.files.files_request import RecoveredSet
+from threefold.recover.files.recovered_rows import CheckedRows
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.point_doubts import single_store_note
 from threefold.recover.point.protected_server import LeaderReport
-from threefold.recover.point.verdict import Verdict, verdict_of
+from threefold.recover.point.verdict import Loss, Verdict, verdict_of
 from threefold.recover.wal.stop_point import StopPoint
 from threefold.storage.quorum.degraded import PERIODS, Declaration
 
@@ -75,7 +79,7 @@ def test_a_chosen_moment_is_no_loss() -> None:
 
 def test_the_result_warns_of_rows_without_their_files() -> None:
     found = _verdict(WAITS, FilesDoubt("files may be missing"), target=Time(IDLE))
-    assert found == Verdict("2027-01-02 12:00:00 UTC", "files may be missing.", is_warning=True)
+    assert found == Verdict("2027-01-02 12:00:00 UTC", "files may be missing.", Loss.POSSIBLE)
 
 
 def test_a_copy_is_silent_only_if_all_commits_waited() -> None:
@@ -93,7 +97,42 @@ def test_unprotected_work_after_the_chosen_moment_is_no_warning(target: datetime
     assert _verdict(WAITS, period, target=Time(target)).is_warning == warns
 
 
-def test_a_continued_recovery_repeats_the_warnings_of_the_earlier_run() -> None:
-    lines = earlier_run_lines(Marker(index_warnings=["duplicates in users_pkey"], verdict={"loss": "None is lost."}))
-    assert lines == ["[yellow]Warning:[/] duplicates in users_pkey", "", "None is lost."]
-    assert "threefold list" in earlier_run_lines(Marker())[-1]
+def _rows(cause: LackCause) -> dict[str, CheckedRows]:
+    return {"rows": CheckedRows(1, lacking={"offer.pdf": cause})}
+
+
+@pytest.mark.parametrize(
+    ("found", "kind"),
+    [
+        ({}, Loss.NONE),
+        (_rows(LackCause.NEVER_RETURNED), Loss.NONE),
+        ({"notes": ["the owners have new numbers"]}, Loss.NONE),
+        ({"follows": True}, Loss.NOT_RULED_OUT),
+        ({"added_later": True, "incomplete": "protected only later"}, Loss.NOT_RULED_OUT),
+        ({"doubts": Doubts(["the agent had stopped"])}, Loss.NOT_RULED_OUT),
+        ({"notes": [FilesDoubt("a file may be cut")]}, Loss.POSSIBLE),
+        ({"unstored": [Mock()]}, Loss.POSSIBLE),
+        (_rows(LackCause.UNKNOWN), Loss.POSSIBLE),
+        (_rows(LackCause.UNPROTECTED), Loss.CERTAIN),
+        ({"incomplete": "versions have expired"}, Loss.CERTAIN),
+        ({"error": Damaged("lost"), "follows": True}, Loss.CERTAIN),
+    ],
+)
+def test_no_loss_is_said_only_if_the_files_are_whole(found: dict[str, Any], kind: Loss) -> None:
+    verdict = _verdict(WAITS).knowing(losses_of(RecoveredSet("docs", **found)))
+    assert verdict.kind is kind
+    assert ("none is lost" in verdict.loss) == (kind is Loss.NONE)
+
+
+def test_a_known_loss_stays_and_ends_the_command_with_an_error() -> None:
+    _verdict(WAITS, FilesDoubt("files may be missing")).raise_known_loss()
+    found = _verdict(WAITS, Lack("a page is damaged"), single_store_note("S1", END))
+    later = Verdict.of_earlier_run(found.saved()).knowing([FilesDoubt("a file may be cut"), Omission("a part")])
+    assert all(words in later.loss for words in ("only S1", "a page", "a file"))
+    with pytest.raises(KnownLoss):
+        later.raise_known_loss()
+
+
+def test_a_continued_recovery_repeats_the_verdict_of_an_earlier_release() -> None:
+    assert Verdict.of_earlier_run({"loss": "Saves may be missing.", "is_warning": True}).is_warning
+    assert "threefold list" in Verdict.of_earlier_run(None).loss

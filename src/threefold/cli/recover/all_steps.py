@@ -396,6 +396,7 @@ class _WholeRun:
         if self._record.goes_back:
             self._save(goes_back=False)
         if not isinstance(terminal, _WholeTerminal):
+            terminal.verdict.raise_known_loss()
             return
         if terminal.has_damage and not terminal.opening:  # as when a store failed during the first examination
             self._day.note_attack(self._settings, owns_primary=False)
@@ -413,6 +414,7 @@ class _WholeRun:
             raise
         self._save(is_done=True)
         self._end(terminal.result, let_in)
+        terminal.verdict.raise_known_loss()  # only now: the rest of the data needs its protection
 
     def _protect_anew(self, terminal: _WholeTerminal) -> None:
         """Let the user look at the recovered data, and protect it with new keys in a new folder."""
@@ -448,6 +450,7 @@ class _WholeRun:
         let_in = up.let_people_in(self._record.services, obstacle)
         self._end(({**facts, **new_facts}, new_lines), let_in, steps)
         self._save(is_done=True)  # only now, so that a repeated command shows the passphrase
+        terminal.verdict.raise_known_loss()
 
     def _go_back(self, earlier: str) -> None:
         """Replace the database and the files by those of an earlier time. If the stores lack it, forget that time."""

@@ -17,7 +17,6 @@ from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.recover.attack.proposal import AttackDamage, DatabaseState, MinuteCounts, Proposal, periods, target_of
 from threefold.recover.damage.file_damage import ChangedFile
 from threefold.recover.files.files_request import RecoveredSet
-from threefold.recover.point.verdict import Verdict
 from threefold.storage.files.content import Outcome
 from threefold.storage.files.file_version import shown, time_of
 
@@ -165,26 +164,6 @@ def set_damage_lines(found: RecoveredSet) -> list[str]:
     at = iso_milliseconds(time_of(good.until_us + 1000))
     lines.append(f"for all later versions:  threefold files restore {found.name} --at {at} --into DIR")
     return [f"  {escape(each)}" for each in lines]
-
-
-def verdict_after_damage(verdict: Verdict, sets: Sequence[RecoveredSet], *, is_latest: bool) -> Verdict:
-    """Replace a verdict that reports no loss, if the files are damaged, or the database may be."""
-    found = [each.good for each in sets if each.good]
-    found = [each for each in found if each.damaged.count or each.rule is not FileVersions.UNCLEAR]
-    if not found:
-        return verdict
-    since = time_of(min(each.since_us for each in found))
-    sentences = [verdict.loss] if verdict.is_warning else []
-    if any(each.rule is FileVersions.STORED for each in found):
-        sentences.append(
-            "Files are as they were rewritten. For their good versions, recover with --file-versions good."
-        )
-    if is_latest:
-        sentences.append(
-            f"Files were rewritten from {_second(since)} on. The database includes the saves after that. "
-            f"For the state before, recover with --to {iso_milliseconds(since)} --file-versions good."
-        )
-    return Verdict(verdict.as_of, " ".join(sentences), is_warning=True) if sentences else verdict
 
 
 def _second(at: datetime) -> str:

@@ -13,7 +13,6 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.recover.damage_view import verdict_after_damage
 from threefold.cli.recover.protection_steps import managed_steps, protection_steps
 from threefold.cli.recover.recovered_files import files_facts, files_lines, files_steps, needs_new_keys, placing_steps
 from threefold.cli.shared import terminal_format
@@ -24,10 +23,8 @@ from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.recovering.recovery_steps import RecoveryOutcome
 from threefold.host.recovering.start_at_boot import Boot, start_of_copy
 from threefold.kernel.output.words import duration, size
-from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.postgres.server.pid_file import postmaster_of
 from threefold.protect.files.restoring.hold import on_lines
-from threefold.recover.files.files_request import RecoveredSet
 from threefold.recover.folder.marker import Marker
 from threefold.recover.machine.clusters import debian_clusters
 from threefold.recover.point.verdict import Verdict
@@ -36,7 +33,6 @@ from threefold.recover.server_settings.client_access import why_closed
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
 
 Report = tuple[Mapping[str, Any], Sequence[RenderableType]]  # the result as JSON fields, and for people
-_NO_VERDICT = Verdict(loss="`threefold list` shows whether the stores can lack the last saves.")
 _PHASES = {
     "plan": "find the recovery point",
     "compare": "compare the old files",
@@ -79,6 +75,7 @@ def result_facts(done: RecoveryResult) -> dict[str, Any]:
         "indexes_rebuilt": done.indexes.rebuilt if done.indexes else {},
         "index_faults": [asdict(each) for each in done.indexes.faults] if done.indexes else [],
         "notes": list(done.notes),
+        "loss": _loss_facts(done.verdict),
         "manager": {"tool": done.manager.lower()} if done.manager else None,
         **isolation_facts(done.connections),
     }
@@ -152,11 +149,9 @@ def loss_lines(verdict: Verdict) -> list[str]:
     return ["", label + escape(verdict.loss)] if verdict.loss else []
 
 
-def earlier_run_lines(marker: Marker, sets: Sequence[RecoveredSet] = (), *, is_latest: bool = False) -> list[str]:
-    """Return the faulty indexes and the loss that an interrupted run has recorded, and may not have printed."""
-    warnings = [f"[yellow]Warning:[/] {escape(each)}" for each in marker.index_warnings]
-    verdict = _NO_VERDICT if marker.verdict is None else Verdict(**marker.verdict)
-    return [*warnings, *loss_lines(verdict_after_damage(verdict, sets, is_latest=is_latest))]
+def _loss_facts(verdict: Verdict) -> dict[str, Any]:
+    """Return the JSON form of the verdict."""
+    return {"kind": verdict.kind.value, "as_of": verdict.as_of or None, "text": verdict.loss or None}
 
 
 def successor_line(done: RecoveryResult, *, is_named: bool) -> str:
@@ -172,19 +167,13 @@ def recovery_report(
     """Return the result of a run, as JSON fields and as text. ``is_protected``: the command protects the database."""
     if isinstance(outcome.database, Marker):
         return _files_report(order, outcome, outcome.database, is_protected=is_protected)
-    recovery = outcome.database
+    recovery = replace(outcome.database, verdict=outcome.verdict)
     files = outcome.files
     boot = outcome.boot
     if files.sets:
         recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
         if order.is_latest:
             recovery = replace(recovery, notes=(*recovery.notes, UNCONFIRMED_UPLOADS))
-    as_of = order.settings.system.as_of
-    if as_of and order.is_latest and not recovery.verdict.is_warning:
-        loss = f"The stores were read as they were at {iso_milliseconds(as_of)}, so later work is left out."
-        recovery = replace(recovery, verdict=replace(recovery.verdict, loss=loss))
-    verdict = verdict_after_damage(recovery.verdict, files.sets, is_latest=order.is_latest)
-    recovery = replace(recovery, verdict=verdict)
     closed = _why_no_client(recovery, boot, reused=outcome.reused)
     steps = _server_steps(recovery, boot, is_closed=bool(closed))
     if is_protected:
@@ -293,14 +282,15 @@ def _successor_steps(order: RecoveryOrder, recovery: RecoveryResult, files: File
 
 def _files_report(order: RecoveryOrder, outcome: RecoveryOutcome, marker: Marker, *, is_protected: bool) -> Report:
     """Return the result of a run that has restored at most the files. ``marker`` is that of the earlier run."""
-    earlier = earlier_run_lines(marker, outcome.files.sets, is_latest=order.is_latest)
+    earlier = [f"[yellow]Warning:[/] {escape(warning)}" for warning in marker.index_warnings]
+    earlier += loss_lines(outcome.verdict)
     folder = order.folder.absolute()
     files = outcome.files
     boot = outcome.boot
     steps: list[str] = []
     lines = [f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started."]
     if order.resumes_server:
-        as_of = marker.verdict and marker.verdict.get("as_of")
+        as_of = outcome.verdict.as_of
         lines = [f"[bold]{folder}[/] contains the database of the earlier run{f', as of {as_of}' if as_of else ''}."]
     if boot:
         steps += map(escape, boot.steps())
@@ -317,6 +307,7 @@ def _files_report(order: RecoveryOrder, outcome: RecoveryOutcome, marker: Marker
     fields = {
         "into": folder,
         "files_only": True,
+        "loss": _loss_facts(outcome.verdict),
         "notes": without_markup([line for line in earlier if line]),
         "files": files_facts(files),
         "boot": boot.facts() if boot else None,

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from rich.markup import escape
 
 from threefold.cli.recover.brief import brief
-from threefold.cli.recover.final_report import UNCONFIRMED_UPLOADS, Report, recovery_report, without_markup
+from threefold.cli.recover.final_report import UNCONFIRMED_UPLOADS, Report, loss_lines, recovery_report, without_markup
 from threefold.cli.recover.history_prompt import ask_for_history
 from threefold.cli.recover.recovered_files import files_lines, start_sentences, why_application_waits
 from threefold.cli.shared.output import Output
@@ -21,6 +21,7 @@ from threefold.host.recovering.recovery_steps import RecoveryOutcome
 from threefold.kernel.output.progress import Progress
 from threefold.recover.plan.log_histories import HistoryChoice
 from threefold.recover.point.history_question import UndecidedHistories
+from threefold.recover.point.verdict import Verdict
 from threefold.recover.request import RecoveryResult
 
 _READS_AGAIN = (
@@ -33,6 +34,7 @@ class RecoveryTerminal:
     """The `RecoveryDialogue` of the command line."""
 
     def __init__(self, order: RecoveryOrder, output: Output) -> None:
+        self.verdict = Verdict()  # of the last result
         self._order = order
         self._output = output
         self._display: Progress | None = None
@@ -75,7 +77,7 @@ class RecoveryTerminal:
         output.report({}, *lines, f"[bold green]{first}[/]", *map(escape, others))
 
     def report(self, outcome: RecoveryOutcome) -> None:
-        """Print the final result. After an announcement, its text has only the sets that have followed."""
+        """Print the final result. After an announcement, its text has only the later sets and the verdict."""
         sets = outcome.files.sets
         if sets and self._order.is_latest and isinstance(outcome.database, RecoveryResult):
             self._output.detail(UNCONFIRMED_UPLOADS)
@@ -86,6 +88,7 @@ class RecoveryTerminal:
             lines = files_lines(FilesOutcome(followed))
             if followed and all(each.written for each in sets):
                 lines = [*lines, _READS_AGAIN]
+            lines = [*lines, *loss_lines(outcome.verdict)]
         self._output.report(facts, *lines)
 
     def report_files(self, files: FilesOutcome) -> None:
@@ -96,6 +99,7 @@ class RecoveryTerminal:
             self._output.warn(f"the files are not recovered: {files.error.message}")
 
     def _report_of(self, outcome: RecoveryOutcome) -> Report:
+        self.verdict = outcome.verdict
         details = self._output.shows_details
         return recovery_report(self._order, outcome, with_details=details, is_protected=self._is_protected)
 

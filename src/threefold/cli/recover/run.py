@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Sequence
-from contextlib import nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import datetime
 from functools import partial
 from pathlib import Path
@@ -20,11 +20,13 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.hidden_objects import watching_for_an_attack
 from threefold.cli.shared.options import CONFIG
 from threefold.host.recovering.machine_plan import WholeRecovery
+from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.recovering.recovery_steps import take_recovery_steps
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.installation import in_image, systemd_runs
+from threefold.protect.components import Components
 from threefold.recover.files.files_request import pending_files
 from threefold.recover.folder.lasting_place import temporary_parent
 
@@ -65,7 +67,7 @@ async def recover_step(given: RecoverOptions, removals: Sequence[datetime] = ())
         given.to = pending.target  # an earlier run has chosen the state
         order = order_of(given)
     if given.to is not None or given.snapshot or given.history or given.file_versions is FileVersions.STORED:
-        await take_recovery_steps(order, given.open("recover"), RecoveryTerminal(order, given.output))
+        await _take_steps(order, given.open("recover"), given)
         return
     async with given.open("recover") as parts:
         with given.output.progress() as display, brief(display, given.output) as progress:
@@ -75,7 +77,16 @@ async def recover_step(given: RecoverOptions, removals: Sequence[datetime] = ())
             given.to = state.to
             given.file_versions = state.file_versions
             order = order_of(given)
-        await take_recovery_steps(order, nullcontext(parts), RecoveryTerminal(order, given.output))
+        await _take_steps(order, nullcontext(parts), given)
+
+
+async def _take_steps(
+    order: RecoveryOrder, opening: AbstractAsyncContextManager[Components], given: RecoverOptions
+) -> None:
+    terminal = RecoveryTerminal(order, given.output)
+    await take_recovery_steps(order, opening, terminal)
+    if not order.for_patroni:  # Patroni discards the folder of a method that fails
+        terminal.verdict.raise_known_loss()
 
 
 def _first_given(given: RecoverOptions, names: tuple[str, ...]) -> str:

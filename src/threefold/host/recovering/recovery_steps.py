@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AbstractContextManager,
@@ -33,7 +33,7 @@ from threefold.host.recovering.start_at_boot import Boot, check_place, present_b
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
-from threefold.kernel.output.notes import Detail
+from threefold.kernel.output.notes import Detail, Lack, Omission
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -41,15 +41,18 @@ from threefold.protect.components import Components, journal_of
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.before.takeover_checks import refuse_during_switch, refuse_unless_lost
+from threefold.recover.files.files_losses import damage_doubts, losses_of
 from threefold.recover.files.files_request import only_files_remain
 from threefold.recover.folder.durable_writes import disk_errors
-from threefold.recover.folder.marker import Marker, read_marker
+from threefold.recover.folder.marker import Marker, editing_marker, read_marker
 from threefold.recover.folder.running_mark import present, system_id
 from threefold.recover.machine.first_checks import keep_used_database, sole_recovery
 from threefold.recover.plan.log_histories import HistoryChoice, WantedHistory
 from threefold.recover.plan.recovery_log import only_store
 from threefold.recover.point.history_question import UndecidedHistories
 from threefold.recover.point.stored_histories import has_history, interrupted_choice
+from threefold.recover.point.verdict import Verdict
+from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.recovery import recover as recover_now
 from threefold.recover.request import RecoveryRequest, RecoveryResult, StartOptions
 from threefold.settings.deployment_reader import deployment_of
@@ -69,6 +72,7 @@ class RecoveryOutcome:
     database: RecoveryResult | Marker
     boot: Boot | None
     files: FilesOutcome
+    verdict: Verdict  # on the database and the files together
     superuser: str  # for the command that protects the database again
     reused: bool = False  # it has replaced a database
 
@@ -106,6 +110,32 @@ async def take_recovery_steps(
         await _continue_files(order, opening, dialogue)
     else:
         await _recover_all(order, opening, dialogue)
+
+
+def _judged(order: RecoveryOrder, of_database: Verdict, files: FilesOutcome, notes: Sequence[str]) -> Verdict:
+    """Complete the database's verdict with the files, the ``notes`` of their restore, and what the order leaves out."""
+    known = [*notes, *damage_doubts(files.sets, is_latest=order.is_latest)]
+    for found in files.sets:
+        known += losses_of(found)
+    if files.error:
+        known.append(Lack("the files are not recovered"))
+    if order.database.databases:
+        known.append(Omission("the other databases are left out"))
+    elif order.settings.files and not order.database.files:
+        known.append(Omission("the files are left out"))
+    if order.is_latest and (as_of := order.settings.system.as_of):
+        known.append(
+            Omission(f"the stores were read as they were at {iso_milliseconds(as_of)}, so later work is left out")
+        )
+    return of_database.knowing(known)
+
+
+def _keep_verdict(folder: Path, verdict: Verdict) -> None:
+    """Save the last word on a finished recovery, which a repeated command prints again."""
+    with disk_errors(folder):
+        if read_marker(folder).files is None:  # otherwise the next run judges the files anew
+            with editing_marker(folder) as marker:
+                marker.verdict = verdict.saved()
 
 
 def _continues_with_files(order: RecoveryOrder) -> bool:
@@ -153,14 +183,19 @@ async def _recover_all(
             if recovery.server and not recovery.connections.isolated:
                 await _point_settings_at(order, parts, progress)
             boot = await start_at_boot(order, recovery, parts.clock, progress, reused=reused)
+            recorded = RecordingProgress(progress, parts.clock)
 
             def outcome(files: FilesOutcome) -> RecoveryOutcome:
-                return RecoveryOutcome(database=recovery, boot=boot, files=files, superuser=superuser(), reused=reused)
+                verdict = _judged(order, recovery.verdict, files, recorded.notes)
+                return RecoveryOutcome(
+                    database=recovery, boot=boot, files=files, verdict=verdict, superuser=superuser(), reused=reused
+                )
 
             # The files. With --files-later, the outcome is announced as soon as the application can start.
             files = FilesOutcome()
             if order.database.files:
-                files = await recover_files(progress, lambda so_far: announce(outcome(so_far)))
+                files = await recover_files(recorded, lambda so_far: announce(outcome(so_far)))
+                _keep_verdict(folder, outcome(files).verdict)
 
     dialogue.report(outcome(files))
     files.raise_failure()  # only now, so that the user learns that the database is recovered
@@ -230,7 +265,11 @@ async def resume_finished(
             raise problem
         await _resume_server(order, parts, dialogue)
     boot = present_boot(order, folder)
-    dialogue.report(RecoveryOutcome(database=read_marker(folder), boot=boot, files=FilesOutcome(), superuser=superuser))
+    marker = read_marker(folder)
+    verdict = Verdict.of_earlier_run(marker.verdict)
+    dialogue.report(
+        RecoveryOutcome(database=marker, boot=boot, files=FilesOutcome(), verdict=verdict, superuser=superuser)
+    )
 
 
 async def _resume_server(order: RecoveryOrder, parts: Components, dialogue: RecoveryDialogue) -> None:
@@ -257,16 +296,19 @@ async def _restore_remaining(
 
         def outcome(files: FilesOutcome) -> RecoveryOutcome:
             boot = present_boot(order, folder) if order.database.production else None
-            return RecoveryOutcome(database=earlier, boot=boot, files=files, superuser=superuser())
+            verdict = _judged(order, Verdict.of_earlier_run(earlier.verdict), files, recorded.notes)
+            return RecoveryOutcome(database=earlier, boot=boot, files=files, verdict=verdict, superuser=superuser())
 
         with dialogue.progress() as progress, _marked_as_running(parts, dialogue) as announce:
+            recorded = RecordingProgress(progress, parts.clock)
 
             def on_start(so_far: FilesOutcome) -> None:
                 if not continuation.advice_to_replace():
                     announce(outcome(so_far))
 
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
-            files = await recover_files(progress, on_start)
+            files = await recover_files(recorded, on_start)
+            _keep_verdict(folder, outcome(files).verdict)
 
     if advice := continuation.advice_to_replace(files.sets):
         dialogue.report_files(files)

@@ -37,7 +37,7 @@ from threefold.host.up.supervised_child import (
     wait_until_ready,
 )
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, Fenced, KnownLoss, NotFound, Refused, Unavailable
 from threefold.kernel.output.notes import Detail, Waiting, with_kind
 from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -310,6 +310,8 @@ class CommandOutput:
         kind = found.get("type")
         if kind == "result":
             self._result, self._error = found, None
+        elif kind == "error" and found.get("kind") == KnownLoss.kind and self._result:
+            self._note(f"  Warning: {self._result['loss']['text']}")  # the recovered rest has to run
         elif kind == "error":
             self._error = found
         elif kind == "note" and found.get("waiting"):

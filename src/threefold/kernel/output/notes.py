@@ -40,7 +40,19 @@ class Doubt(InResult):
 
 
 class FilesDoubt(InResult):
-    """A note that recovered rows may lack their files."""
+    """A note that a recovery may lack something other than its last commits, such as the files of its rows."""
+
+    __slots__ = ()
+
+
+class Lack(InResult):
+    """A note that a recovery is known to lack saved data. The command then ends with an error."""
+
+    __slots__ = ()
+
+
+class Omission(InResult):
+    """A note that a recovery leaves something out, or cannot vouch for it, although nothing points to a loss."""
 
     __slots__ = ()
 

@@ -44,7 +44,8 @@ class SavedVerdict(TypedDict, total=False):
 
     as_of: str
     loss: str
-    is_warning: bool
+    kind: str
+    is_warning: bool  # in place of ``kind``, up to 0.5.0
 
 
 @dataclass(slots=True, kw_only=True)

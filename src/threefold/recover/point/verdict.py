@@ -1,4 +1,7 @@
-"""Tells the user which moment a recovery has brought back, and whether commits are lost. Pure.
+"""Tells the user which moment a recovery has brought back, and whether anything is lost. Pure.
+
+Only this module decides that. Each step that knows of something missing says so in a note of kernel/output/notes.py.
+The terminal, JSON, the exit code, the console and drills follow the `Verdict`.
 
 The stores prove what they have, but never that the old server stopped there: one that is cut off looks like a lost
 one. So each sentence that reports no loss names the condition under which that holds.
@@ -6,27 +9,75 @@ one. So each sentence that reports no loss names the condition under which that 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from enum import StrEnum
 
-from threefold.kernel.output.notes import Doubt, FilesDoubt
+from threefold.kernel.errors import KnownLoss
+from threefold.kernel.output.notes import Doubt, FilesDoubt, Lack, Omission
+from threefold.recover.folder.marker import SavedVerdict
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.protected_server import LeaderReport
 from threefold.recover.wal.stop_point import StopPoint
 
 
+class Loss(StrEnum):
+    """What a recovery knows about a loss. The values appear in JSON."""
+
+    NONE = "none"  # the stores show none
+    NOT_RULED_OUT = "not-ruled-out"  # nothing points to one, but something was left out, or the stores cannot tell
+    POSSIBLE = "possible"
+    CERTAIN = "certain"
+
+
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """The database is as it was at ``as_of``. ``loss`` is "" if later commits were not asked for.
-
-    With ``is_warning``, something points to a loss. Otherwise a loss only cannot be ruled out.
-    """
+    """The database is as it was at ``as_of``. ``loss`` says what is or may be missing, if there is anything to say."""
 
     as_of: str = ""
     loss: str = ""
-    is_warning: bool = False
+    kind: Loss = Loss.NOT_RULED_OUT
+
+    @property
+    def is_warning(self) -> bool:
+        """Tell whether something points to a loss."""
+        return self.kind in {Loss.POSSIBLE, Loss.CERTAIN}
+
+    def knowing(self, notes: Iterable[str]) -> Verdict:
+        """Return the verdict that also takes these notes into account. A note can only make it worse."""
+        distinct = list(dict.fromkeys(notes))
+        if signs := [note for note in distinct if isinstance(note, Lack | FilesDoubt | Doubt)]:
+            is_certain = self.kind is Loss.CERTAIN or any(isinstance(note, Lack) for note in signs)
+            earlier = [self.loss.removesuffix(".")] if self.is_warning else []
+            text = ". Also, ".join([*earlier, *signs])
+            return Verdict(self.as_of, f"{text}.", Loss.CERTAIN if is_certain else Loss.POSSIBLE)
+        omissions = [note for note in distinct if isinstance(note, Omission)]
+        if self.is_warning or not omissions:
+            return self
+        of_saves = _if_worked_on(self.as_of) if self.kind is Loss.NONE else self.loss
+        return Verdict(self.as_of, f"{of_saves} Note that {', and that '.join(omissions)}.".lstrip())
+
+    def raise_known_loss(self) -> None:
+        """Raise KnownLoss if saved data is missing. Call this after the result is printed."""
+        if self.kind is Loss.CERTAIN:
+            raise KnownLoss(
+                "the database is recovered, but saved data is missing",
+                hint="the result names it; everything else can be used",
+            )
+
+    def saved(self) -> SavedVerdict:
+        """Return the verdict as the folder's marker keeps it."""
+        return SavedVerdict(as_of=self.as_of, loss=self.loss, kind=self.kind.value)
+
+    @classmethod
+    def of_earlier_run(cls, saved: SavedVerdict | None) -> Verdict:
+        """Return the verdict that a folder's marker has kept."""
+        if saved is None:
+            return cls(loss="`threefold list` shows whether the stores can lack the last saves.")
+        without_kind = Loss.POSSIBLE if saved.get("is_warning") else Loss.NOT_RULED_OUT
+        return cls(saved.get("as_of", ""), saved.get("loss", ""), Loss(saved.get("kind", without_kind)))
 
 
 def verdict_of(
@@ -52,24 +103,28 @@ def verdict_of(
         reasons += _reported_reasons(report, plan)
     if isinstance(plan.target, Time) and not (reasons or stop.notes):  # a note can say that the replay ends earlier
         last = plan.target.at
-    warnings = []
+    others = [note for note in notes if not isinstance(note, Doubt)]
     if reasons:
-        warnings.append(f"saves after {_shown(last)} may be missing: {'; '.join(reasons)}")
-    warnings += dict.fromkeys(each for each in notes if isinstance(each, FilesDoubt))
-    if warnings:
-        return Verdict(_shown(last), f"{'. Also, '.join(warnings)}.", is_warning=True)
+        warning = f"saves after {_shown(last)} may be missing: {'; '.join(reasons)}."
+        return Verdict(_shown(last), warning, Loss.POSSIBLE).knowing(others)
+    return _without_sign(plan, last, report, has_limit=has_limit, is_copy=is_copy).knowing(others)
 
-    # Without such a sign, say under which condition commits are lost all the same.
+
+def _without_sign(
+    plan: ReplayPlan, last: datetime, report: LeaderReport | None, *, has_limit: bool, is_copy: bool
+) -> Verdict:
+    """Say under which condition commits after the ``last`` one are lost, although nothing points to that."""
     if not isinstance(plan.target, Latest):
         return Verdict(_shown(last))
-    if report is None or not wants_newest:
+    if report is None or plan.is_earlier_history:
         return Verdict(_shown(last), f"The stores cannot show whether saves after {_shown(last)} are missing.")
     if report.wal_end and report.wal_end[1] <= plan.end and not report.follows_source:
         last = max(last, report.wal_end[0])  # the server was idle after its last commit
     moment = _shown(last)
     if plan.history:
         return Verdict(moment, f"The saves that only another history has are left out. {_if_worked_on(moment)}")
-    return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy))
+    kind = Loss.NOT_RULED_OUT if is_copy else Loss.NONE
+    return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy), kind)
 
 
 def _begins_after_target(doubt: Doubt, plan: ReplayPlan, stop: StopPoint) -> bool:

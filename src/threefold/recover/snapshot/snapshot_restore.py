@@ -18,6 +18,7 @@ import shutil
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
+from threefold.kernel.output.notes import Lack
 from threefold.kernel.output.progress import Progress
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.durable_writes import disk_errors
@@ -56,7 +57,7 @@ async def restore(  # noqa: PLR0913 - options with defaults, given by name
     """
     if damaged := manifest.summary.damaged_pages:
         name = original(manifest.summary.id)
-        progress.note(f"snapshot {name} has damaged pages, so the result may have them too: {damage_text(damaged)}")
+        progress.note(Lack(f"the result comes from snapshot {name}, which has damaged pages: {damage_text(damaged)}"))
     files = [(file, path) for file in manifest.files if (path := destination.path(file.path)) is not None]
     with disk_errors(destination.into):
         await asyncio.to_thread(_create_folders, manifest, destination)
