@@ -79,6 +79,11 @@ def replacement_mark(system: str) -> str:
     return f".replacement-{system}"
 
 
+def key_change(system: str, store: str) -> str:
+    """Name the folder that has a store's former access key and its new one, until the store refuses the former."""
+    return f"{KEYS}/change-{system}-{store}"
+
+
 def store_memory(system: str) -> str:
     """Name the file that records that a system's stores had a log, and what they keep."""
     return f".stores-{system}.json"

@@ -12,6 +12,7 @@ from threefold.settings.sections.store_section import Store
 from threefold.storage.stores.sftp.host_keys import fingerprints_of
 
 FOLDER: Final = "folder"
+MASTER_KEY: Final = "the master key"  # every service follows it, and `keys rotate` waits for that
 _NORMALISED: Final = ", normalised"
 # The sections of each role, besides [system] and the stores. A role that is absent follows the file by itself.
 _SECTIONS: Final = {
@@ -23,8 +24,9 @@ _SECTIONS: Final = {
 
 def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, str]:
     """Return a keyed digest of each part that this role uses, under the name by which a message calls the part."""
+    keys = {MASTER_KEY: keys_fingerprint(keyring)}
     if role not in _SECTIONS:
-        return {}
+        return keys
     used = {f"[{name}]": repr(getattr(settings, name)) for name in _SECTIONS[role]}
     # Earlier releases compare the table as it is written.
     used |= {f"store {each.name}": repr(each.model_copy(update={"replaces": None})) for each in settings.store}
@@ -32,16 +34,24 @@ def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, s
     used |= {f"store {each.name}{_NORMALISED}": repr(comparable(each, "replaces")) for each in with_host_key}
     used["[alerts]"] += settings.alerts.phone or ""  # not in the repr, so the digests of earlier releases stay equal
     used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
-    used["the master key"] = f"{keyring.key_id} {keyring.newest}"
     used[FOLDER] = str(settings.folder)
+    return keys | {name: _digest(text, keyring) for name, text in used.items()}
+
+
+def keys_fingerprint(keyring: Keyring) -> str:
+    """Return the digest of the master key in force and the newest one."""
+    return _digest(f"{keyring.key_id} {keyring.newest}", keyring)
+
+
+def _digest(text: str, keyring: Keyring) -> str:
     key = keyring.subkey("settings in use", keyring.founding)
-    return {name: hmac.digest(key, text.encode(errors="replace"), "sha256")[:6].hex() for name, text in used.items()}
+    return hmac.digest(key, text.encode(errors="replace"), "sha256")[:6].hex()
 
 
 def changed_parts(used: Mapping[str, str], present: Mapping[str, str]) -> list[str]:
     """Name the parts in which two results of `fingerprints` differ. Another notation of a host key is no change."""
     equal = {name.removesuffix(_NORMALISED) for name, digest in present.items() if used.get(name) == digest}
-    return [name for name in present if name not in equal and name != FOLDER and not name.endswith(_NORMALISED)]
+    return [name for name in present if name not in {*equal, FOLDER, MASTER_KEY} and not name.endswith(_NORMALISED)]
 
 
 def comparable(store: Store, *ignored: str) -> Store:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -18,9 +19,10 @@ from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.shares import RestoredSecret
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase
 from threefold.kernel.disk import secret_file
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.parsing import text_file
+from threefold.kernel.report import log_event
 from threefold.settings.sections.sections import Settings
 from threefold.storage.keys.unwrap import unwrap_from_stores
 from threefold.storage.quorum.object_keys import WRAPPED
@@ -32,6 +34,7 @@ OPENER_HINT: Final = (
     f"without the key file, the passphrase opens the copy in the stores ({PASSPHRASE}, or --passphrase-file), "
     f"or two of three shares do ({SHARE_FILES}, or --share-file)"
 )
+_POLL_S: Final = 2.0
 
 
 async def load_keyring(
@@ -61,6 +64,23 @@ def keyring_from(settings: Settings) -> Keyring:
     """The keys of the settings' key file. Raises BadInput, Refused."""
     keep_out_of_dumps()
     return keyfile.decode(settings.secret_bytes(settings.keys.master))
+
+
+def has_newer_keys(settings: Settings, used: Keyring) -> bool:
+    """Decide whether the key file has a later key than a process uses, or has activated its prepared one."""
+    with suppress(ThreefoldError):  # the file is being written, or this host has none
+        new = keyring_from(settings)
+        is_later = len(new.ids) > len(used.ids) or (used.prepared and not new.prepared)
+        if is_later and new.ids[: len(used.ids)] == used.ids:
+            log_event("keys reloaded", in_force=new.key_id, newest=new.newest)
+            return True
+    return False
+
+
+async def until_newer_keys(settings: Settings, used: Keyring, clock: Clock) -> None:
+    """Return when a process has to read the key file again."""
+    while not has_newer_keys(settings, used):
+        await clock.sleep(_POLL_S)
 
 
 def wrapped_key_of(settings: Settings) -> bytes | None:

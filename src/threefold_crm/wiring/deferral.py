@@ -6,16 +6,19 @@ this module opens and closes the components.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, aclosing, suppress
 
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, active_site_reader, primary_of
 from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.records import catches_up
+from threefold.settings.master_keys import until_newer_keys
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.quorum.membership import StoreReplacedError
@@ -29,9 +32,14 @@ class DeferralStores:
         self._open_parts = open_parts
         self._stack = AsyncExitStack()
         self._intake: StoreIntake | None = None
+        self._following: list[asyncio.Task[None]] = []
 
     async def open(self) -> None:
         """Open the stores. Where that fails, for example without the key, the CRM serves without deferred writes."""
+        await self._open()
+        self._following.append(asyncio.create_task(self._follow_keys()))
+
+    async def _open(self) -> None:
         try:
             parts = self.parts = await self._stack.enter_async_context(self._open_parts())
         except ThreefoldError as error:
@@ -39,7 +47,18 @@ class DeferralStores:
             return
         self._intake = StoreIntake(parts.stores, parts.keyring, parts.clock, generation=parts.membership.generation)
 
+    async def _follow_keys(self) -> None:
+        while parts := self.parts:
+            await until_newer_keys(parts.settings, parts.keyring, parts.clock)
+            await self._close()
+            await self._open()
+
     async def close(self) -> None:
+        await cancel_and_wait(*self._following)
+        self._following.clear()
+        await self._close()
+
+    async def _close(self) -> None:
         self._intake, self.parts = None, None
         await self._stack.aclose()
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -34,7 +33,7 @@ from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
 from threefold.protect.files.wiring.files_secrets import withheld
 from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import STARTED_AFTER_S
-from threefold.settings.master_keys import keyring_from
+from threefold.settings.master_keys import until_newer_keys
 from threefold.settings.opened_stores import named_stores
 from threefold.settings.replacement_mark import mark_file
 from threefold.settings.sections.sections import Settings
@@ -43,7 +42,6 @@ from threefold.storage.stores.connecting.connection_policy import CallerRole
 from threefold.storage.traffic.request_counts import FILES
 from threefold.storage.traffic.traffic_recorder import while_idle
 
-_KEY_POLL_S: Final = 2.0
 _MEMBERS_INTERVAL_S: Final = 10.0
 _UNKNOWN_KEY_PAUSE_S: Final = 60.0
 _USED_SECTIONS: Final = ("system", "keys", "files", "locks", "recovery", "source")
@@ -97,7 +95,8 @@ async def _until_change(agent: Agent, parts: Components, reload: SettingsReload)
         while not _needs_start(newest, parts):
             newest = await reload.wait(newest, lambda: True, partial(with_tested_logins, parts))
 
-    await first_to_end(_work(agent, parts), _keys(parts), _members(parts), follow_settings())
+    keys = until_newer_keys(parts.settings, parts.keyring, parts.clock)
+    await first_to_end(_work(agent, parts), keys, _members(parts), follow_settings())
     return newest
 
 
@@ -128,18 +127,6 @@ def _used(settings: Settings, parts: Components, dropped: str) -> object:
     # The key of a store that does not vote yet can be in a set too.
     secrets = [withheld(settings, each, settings.path(Path(each.path))) for each in folders]
     return [getattr(settings, name) for name in _USED_SECTIONS], tables_in_use(settings, voters), secrets
-
-
-async def _keys(parts: Components) -> None:
-    """Return when the key file has a newer key, or has activated its prepared one."""
-    used = parts.keyring
-    while True:
-        await parts.clock.sleep(_KEY_POLL_S)
-        with suppress(ThreefoldError):  # the file is being written, or this host has none
-            new = keyring_from(parts.settings)
-            if new.ids[: len(used.ids)] == used.ids and (new.ids, new.key_id) != (used.ids, used.key_id):
-                log_event("keys reloaded", in_force=new.key_id, newest=new.newest)
-                return
 
 
 async def _members(parts: Components) -> None:

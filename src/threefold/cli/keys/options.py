@@ -62,23 +62,26 @@ class SplitOptions(KeyOptions, work="run:split"):
     to: NewShares = None
 
 
-class RotateOptions(KeyOptions, work="run:rotate"):
-    """Change the master key from now on (--key, then --activate), or the passphrase alone (--passphrase).
+class RotateOptions(KeyOptions, work="rotate:rotate"):
+    """Lock the former passphrase and recovery file out, or change a single kind of key.
 
-    A new key encrypts data from the next epoch on. Stored data is not encrypted again: the old key still opens it, also
-    if it was stolen. A new passphrase does not stop an attacker who has the old one and an old copy of the wrapped key.
-    In that case, change the key.
+    --passphrase is the one command after a person has left. It makes a new passphrase and a new master key, leads
+    through the change of the stores' access keys, and writes the new recovery file. It replaces the shares too, unless
+    --share-file gives two of them. Running services follow by themselves. After an interruption, repeat it.
 
-    [bold]Examples:[/]
+    Stored data is not encrypted again: the former keys still open the data from before the change.
 
-    threefold keys rotate --key        # then copy the key file to every host
-
-    threefold keys rotate --activate   # then restart threefold protect
+    [bold]Example:[/] threefold keys rotate --passphrase
     """
 
-    key: Annotated[bool, typer.Option("--key", help="Prepare a new master key.")] = False
+    passphrase: Annotated[
+        bool, typer.Option("--passphrase", help="Change the passphrase, the master key and the stores' keys.")
+    ] = False
+    store_keys: Annotated[
+        bool, typer.Option("--store-keys", help="Change only the stores' keys, or those that are left.")
+    ] = False
+    key: Annotated[bool, typer.Option("--key", help="Prepare a new master key, and keep the passphrase.")] = False
     activate: Annotated[bool, typer.Option("--activate", help="Activate the prepared key.")] = False
-    passphrase: Annotated[bool, typer.Option("--passphrase", help="Change the passphrase, and keep the key.")] = False
     new_passphrase_file: Annotated[
         Path | None,
         typer.Option(
@@ -86,7 +89,7 @@ class RotateOptions(KeyOptions, work="run:rotate"):
         ),
     ] = None
     new_shares: Annotated[
-        bool, typer.Option("--new-shares", help="With --key: create new shares, which replace the current ones.")
+        bool, typer.Option("--new-shares", help="Create new shares, which replace the current ones.")
     ] = False
     to: NewShares = None
 

@@ -56,7 +56,7 @@ class LockOutDialog:
         if self.lock_out.key_of_earlier_steps():
             self.lock_out.make_ssh_key()
         for access in untested:
-            self._get_bucket_key(access.given, Dialogue())
+            self.get_bucket_key(access.given, Dialogue())
         execute(self.lock_out.test(untested), self._output)
 
     def lead(self) -> None:
@@ -68,7 +68,7 @@ class LockOutDialog:
                 self._output.warn(escape(text))
                 break
             self._dialogue.say(f"\n{text}\n")
-            typed = [self._get_bucket_key(each.given, self._dialogue) for each in pending if not each.has_new_key]
+            typed = [self.get_bucket_key(each.given, self._dialogue) for each in pending if not each.has_new_key]
             answer = "" if any(typed) else self._dialogue.ask("Press Enter when that is done, or type 'later'")
             execute(self.lock_out.test(pending), self._output)
             locked = [each for each in pending if each.state is KeyState.LOCKED]
@@ -113,7 +113,7 @@ class LockOutDialog:
     def _replace(self, name: str | None, access: StoreKeys) -> None:
         self.lock_out.members = [access if each.given.name == name else each for each in self.lock_out.members]
 
-    def _get_bucket_key(self, given: GivenStore, dialogue: Dialogue) -> bool:
+    def get_bucket_key(self, given: GivenStore, dialogue: Dialogue) -> bool:
         """Keep a bucket's new key from the terminal, or else from the variables. Returns whether one was given."""
         values: dict[str, Any] = {}
         for credential in () if given.store.kind.has_keeper else given.store.kind.credentials:
@@ -127,7 +127,7 @@ class LockOutDialog:
             values["key_id" if credential.role == "id" else "secret"] = value.strip()
         new = replace(given, **values)
         if values and self.lock_out.is_stolen(new):
-            dialogue.say("That is the stolen key.")
+            dialogue.say("That is the former key.")
         elif values:
             self.lock_out.keep_bucket_key(new)
         return bool(values)
@@ -154,7 +154,8 @@ class LockOutDialog:
         self.lock_out.make_ssh_key()
         return f"{address}&private_key={self.lock_out.folder / NEW_KEY_FILE}"
 
-    def _public_key(self, server: GivenStore) -> str:
+    def public_key(self, server: GivenStore) -> str:
+        """Return the line of the new SSH key for a server, and make that key if there is none."""
         self.lock_out.make_ssh_key()
         return f"{public_key_of((self.lock_out.with_new_key(server) or server).config())} threefold"
 
@@ -162,7 +163,7 @@ class LockOutDialog:
         """Return the line for a server with threefold-sftp."""
         given = access.given
         is_rented = given.store.kind.has_keeper and access.has_program
-        return lock_out_command(given.store, self._public_key(given)) if is_rented else None
+        return lock_out_command(given.store, self.public_key(given)) if is_rented else None
 
     def _facts(self, access: StoreKeys) -> dict[str, Any]:
         command = None if access.state is KeyState.LOCKED else self._command(access)
@@ -196,7 +197,7 @@ class LockOutDialog:
             yield f"  --store {shlex.quote(self._argument(f'sftp://USER@HOST/FOLDER?name={given.name}'))}"
         elif given.store.kind.has_keeper:
             yield f"On {given.store.host} ({given.name}), change the user's password, and allow only this SSH key:"
-            yield f"  {self._public_key(given)}"
+            yield f"  {self.public_key(given)}"
         elif access.has_new_key:
             yield f"At the provider of {given.name}, {given.address}, delete the stolen access key. It still works."
         else:

@@ -16,6 +16,7 @@ from threefold.features.plan.plan_wiring import open_service
 from threefold.features.plan.web.plan_app import create_app
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
@@ -30,10 +31,11 @@ _REOPEN_PAUSE_S: Final = 10.0
 class RunningPlan:
     """Runs the service of the off-site plan in this process.
 
-    ``service`` exists when ``opened`` is set. It is replaced when the settings change, or a store was replaced.
+    ``service`` exists when ``opened`` is set. It is replaced when the settings, the keys or the stores change.
     """
 
     service: PlanService
+    _keyring: Keyring
 
     def __init__(
         self, config: Path, settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
@@ -52,6 +54,7 @@ class RunningPlan:
             parts = await stack.enter_async_context(opening)
             self.service = await stack.enter_async_context(open_service(parts, log_event))
             self._settings, previous, self._resources = settings, self._resources, stack.pop_all()
+        self._keyring = parts.keyring
         self.opened.set()
         await previous.aclose()
 
@@ -83,7 +86,7 @@ class RunningPlan:
     async def _run_until_change(self) -> Settings:
         work = asyncio.create_task(self.service.run())
         changes = [
-            asyncio.create_task(self._reload.wait(self._settings, lambda: True)),
+            asyncio.create_task(self._reload.wait(self._settings, lambda: True, keys=self._keyring)),
             asyncio.create_task(self._replaced()),
         ]
         try:

@@ -13,8 +13,11 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.parsing import text_file
 from threefold.kernel.report import Report
+from threefold.settings.master_keys import has_newer_keys
 from threefold.settings.sections.sections import Settings, load
 
 _POLL_S: Final = 2.0
@@ -42,14 +45,19 @@ class SettingsReload:
         self._report = report
         self._loaded = b""  # empty, so that the first poll loads the file: it may have changed since the start
 
-    async def wait(self, current: Settings, is_idle: Callable[[], bool], adopt: Adopt | None = None) -> Settings:
+    async def wait(
+        self, current: Settings, is_idle: Callable[[], bool], adopt: Adopt | None = None, *, keys: Keyring | None = None
+    ) -> Settings:
         """Wait until the file has valid settings that differ from ``current`` and ``is_idle`` is true. Return them.
 
         If ``adopt`` raises Unavailable, the same content is tried again: a provider can take a minute to accept a key.
+        If the key file has later master keys than the ``keys`` in use, ``current`` is returned.
         """
         refused, retry_at, retry_s = b"", 0.0, _POLL_S
         while True:
             await self._clock.sleep(_POLL_S)
+            if keys and is_idle() and has_newer_keys(current, keys):
+                return current
             content = self._digest()
             # Read the file twice: an editor may be writing it.
             await self._clock.sleep(_POLL_S / 4)
@@ -87,7 +95,5 @@ class SettingsReload:
         mark = b""
         with suppress(OSError):
             mark = self._mark.read_bytes() if self._mark else b""
-        try:
-            return sha256(self._path.read_bytes() + mark).digest()
-        except OSError:
-            return b""
+        content = text_file.bytes_to_compare(self._path)
+        return sha256(content + mark).digest() if content else b""

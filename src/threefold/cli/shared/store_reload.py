@@ -38,15 +38,16 @@ from threefold.storage.stores.store import Unknown, Unmarked
 
 
 class StoreReload:
-    """Follows the stores for a process that reads its other settings only at its start, such as the DRaaS server."""
+    """Follows the stores and the master keys for a process that reads its other settings only at its start."""
 
     def __init__(self, config: Path, settings: Settings) -> None:
         self._reload = SettingsReload(config, lambda _: None, SystemClock(), log_event, mark=mark_file(settings))
 
     async def run(self, work: Coroutine[Any, Any, None], parts: Components) -> Settings | None:
-        """Run ``work`` until it ends. If the stores change first, cancel it, and return the next settings."""
+        """Run ``work`` until it ends. If the stores or the keys change first, cancel it, and return the settings."""
         working = asyncio.create_task(work)
-        changed = asyncio.create_task(self._reload.wait(parts.settings, lambda: True, partial(_with_stores_of, parts)))
+        adopt = partial(_with_stores_of, parts)
+        changed = asyncio.create_task(self._reload.wait(parts.settings, lambda: True, adopt, keys=parts.keyring))
         try:
             await asyncio.wait({working, changed}, return_when=asyncio.FIRST_COMPLETED)
             if changed.done() and not (working.done() and working.exception() is None):

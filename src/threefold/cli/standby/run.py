@@ -146,7 +146,7 @@ class _AgentRun:
                 agent.monitor.report_leader_to(feed)
                 work = asyncio.create_task(agent.run())
                 stopped = asyncio.create_task(self._stop.wait())
-                new = asyncio.create_task(self._reload.wait(found, lambda: agent.between_switches))
+                new = asyncio.create_task(self._reload.wait(found, lambda: agent.between_switches, keys=parts.keyring))
                 try:
                     await asyncio.wait({work, stopped, new}, return_when=asyncio.FIRST_COMPLETED)
                     if work.done():

@@ -396,9 +396,7 @@ def _of_machine(context: Context) -> list[Check]:
             question="the services use the present settings and keys",
             run=processes.SettingsInUse(context).check,
             kinds={
-                processes.OUTDATED: FindingKind(
-                    "A service needs a restart for changed settings or a new master key.", "ROLE"
-                ),
+                processes.OUTDATED: FindingKind("A service needs a restart for changed settings.", "ROLE"),
                 processes.UNUSABLE: FindingKind("With the present settings, Threefold would fail at its next start."),
             },
         ),

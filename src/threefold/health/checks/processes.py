@@ -70,11 +70,10 @@ class SettingsInUse:
             cause = f"the settings or a secret cannot be used ({error.message})"
             unusable = Finding(UNUSABLE, Severity.WARNING, cause, error.hint, "Threefold would fail at its next start")
             return [unusable, Finding(OUTDATED, Severity.UNKNOWN, cause)]
-        present = (settings, keyring.key_id, keyring.newest)
         now = parts.clock.monotonic()
-        if present != self._compared or (self._outdated and now - self._read_at > _REREAD_S):
+        if settings != self._compared or (self._outdated and now - self._read_at > _REREAD_S):
             self._outdated = await self._outdated_services(file, keyring)
-            self._compared = present
+            self._compared = settings
             self._read_at = now
         self._outdated = {process: found for process, found in self._outdated.items() if runs_here(process)}
         own = fingerprints("protect", parts.settings, parts.keyring)
@@ -99,11 +98,11 @@ class SettingsInUse:
         for process in await self._context.parts.registry.processes():
             used = dict(process.uses)
             present = fingerprints(process.role, file.newest, keyring)
-            is_comparable = used and process.version == version() and used[FOLDER] == present[FOLDER]
+            is_comparable = FOLDER in used and process.version == version() and used[FOLDER] == present[FOLDER]
             if not is_comparable or not runs_here(process) or pid_of(process) == str(os.getpid()):
                 continue
             if started_at(process) + 1 > file.path.stat().st_mtime:  # its environment explains other settings
-                present = {"the master key": present["the master key"]}
+                continue
             for each in _differences(process.role, used, present, self._context.settings):
                 found[process] = each
         return found

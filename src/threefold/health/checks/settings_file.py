@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 
+from threefold.kernel.parsing import text_file
 from threefold.settings.sections.sections import Settings, load
 
 
@@ -23,9 +23,7 @@ class SettingsFile:
 
     def read(self) -> Settings:
         """Return the settings that a start would use now. Raises BadInput."""
-        content = b""
-        with suppress(OSError):  # `load` reports it
-            content = self.path.read_bytes()
+        content = text_file.bytes_to_compare(self.path)
         if content != self._content:
             self.newest = load(self.path)
             self._content = content

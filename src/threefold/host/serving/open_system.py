@@ -19,6 +19,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
+from threefold.kernel.parsing import text_file
 from threefold.protect.components import Components
 from threefold.settings.master_keys import keyring_from, load_keyring, opener_of_environment
 from threefold.settings.opened_stores import named_stores, open_stores, store_configs
@@ -83,9 +84,7 @@ class OpenSystem:
     @property
     def settings(self) -> Settings:
         """Return the system's settings as they are in the file now."""
-        content = b""
-        with suppress(OSError):  # `load_system` reports it
-            content = self._file.read_bytes()
+        content = text_file.bytes_to_compare(self._file)
         if self._loaded is None or self._loaded[0] != content:
             self._loaded = content, load_system(self._name, self._file)
         return self._loaded[1]

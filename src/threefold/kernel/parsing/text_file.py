@@ -7,6 +7,7 @@ line endings. It rejects other encodings, and reports the line: a wrong guess co
 from __future__ import annotations
 
 import codecs
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -51,6 +52,13 @@ def read_limited(file: BinaryIO, path: Path) -> bytes:
             f"{path} is larger than {MAX_BYTES // 2**20} MiB", hint="check the path: this is probably another file"
         )
     return data
+
+
+def bytes_to_compare(path: Path) -> bytes:
+    """Read as much of a file as shows a change that matters to `read_text`. An unreadable file is empty."""
+    with suppress(OSError), path.open("rb") as file:
+        return file.read(MAX_BYTES + 1)
+    return b""
 
 
 def cannot_read(path: Path, error: OSError, hint: str = "") -> BadInput:

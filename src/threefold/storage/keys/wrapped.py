@@ -119,19 +119,23 @@ async def put(stores: Mapping[str, ObjectStore], objects: Mapping[str, bytes]) -
                 raise Unavailable(f"could not write the wrapped key to {store.name}: {why}", hint=_RETRY_HINT)
 
 
-async def remove(stores: Mapping[str, ObjectStore], old: list[WrappedCopy], note: Callable[[str], None]) -> None:
-    """Delete the wrapped keys and confirm that they are absent. Reports those that a retention lock keeps.
+async def remove(
+    stores: Mapping[str, ObjectStore], old: list[WrappedCopy], newest: str, note: Callable[[str], None]
+) -> None:
+    """Delete the wrapped keys and confirm that they are absent.
 
+    Of those that a retention lock keeps, it reports the ones that have the ``newest`` master key.
     Raises Unavailable, which names the wrapped keys that remain.
     """
     left = []
     for copy in old:
         refused = await stores[copy.store].delete([copy.key])
         if isinstance(refused, Locked):
-            note(
-                f"{copy.store}: {copy.key} is under a retention lock until {refused.until:%Y-%m-%d %H:%M} UTC, and "
-                "the old passphrase or shares open it until it is deleted: run the same command again after that time"
-            )
+            if wrapped_master_key_id(copy.key) == newest:
+                note(
+                    f"{copy.store}: {copy.key} is under a retention lock until {refused.until:%Y-%m-%d %H:%M} UTC, and "
+                    "the old shares open it until then; to lock them out now: threefold keys rotate --passphrase"
+                )
             continue
         answer = await stores[copy.store].read(copy.key)
         if isinstance(answer, bytes | Unknown):

@@ -1,7 +1,8 @@
 """The steps of `threefold keys rotate` and `threefold keys split`: create new wrapped keys, then delete the old ones.
 
-There are two kinds of rotation. A new passphrase or new shares change only how the existing master keys are opened:
-only objects under ``keys/`` change. A new master key is first *prepared* (used to decrypt, not yet to encrypt) and then
+There are two kinds of rotation. New shares change only how the existing master keys are opened: only objects under
+``keys/`` change. A new passphrase comes with a new master key, because kept copies still open with the former one.
+A new master key is first *prepared* (used to decrypt, not yet to encrypt) and then
 activated. An epoch uses one key, so the new key encrypts from the next epoch on (DECISIONS.md#keys). Each new
 wrapped key contains all master keys.
 """
@@ -146,4 +147,4 @@ class Rewrap:
         bodies = [await asyncio.to_thread(wrapped, self._keyring, opener, gone) for opener in openers]
         await put(self._stores, {wrapped_key(self._keyring.newest, secrets.token_hex(4)): body for body in bodies})
         self._note(f"the new wrapped copy of key {self._keyring.newest} is in every store")
-        await remove(self._stores, list(old), self._note)
+        await remove(self._stores, list(old), self._keyring.newest, self._note)
