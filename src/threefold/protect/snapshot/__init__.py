@@ -8,8 +8,8 @@ The data then passes through three modules. tar.py splits the stream into files,
 blocks of an incremental backup into chunks and patches, and snapshot_packer.py makes chunks and packs and uploads them
 at the user's rates. storage/line keeps the uploads from delaying commits.
 
-At the end, backup_manifest.py checks that every file arrived unchanged, and damaged_pages.py records wrong page
-checksums. settled.py waits until the snapshot's WAL is on two stores. The manifest (storage/vault/manifest.py) is
-written last, with the server's configuration from server_configuration.py. needed_log.py lets the vault check that no
-prune has deleted that WAL.
+At the end, backup_manifest.py checks that every file arrived unchanged, and settled.py waits until the snapshot's WAL
+is on two stores. page_check.py judges the pages that page_headers.py has found empty or invalid, and damaged_pages.py
+records the damage. The manifest (storage/vault/manifest.py) is written last, with the server's configuration from
+server_configuration.py. needed_log.py lets the vault check that no prune has deleted that WAL.
 """

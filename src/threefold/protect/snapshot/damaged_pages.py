@@ -28,6 +28,7 @@ from threefold.storage.vault.manifest import DamagedFile
 
 KEY: Final = "beacons/damaged-pages"
 _MAX_FILES: Final = 50
+_COPY: Final = ("--into", "/var/tmp/good-copy", "--start", "--port", "5544", "--isolated", "--no-files")  # noqa: S108
 _APPLICATION: Final = "threefold look"
 _DATABASES: Final = "SELECT oid::bigint, datname FROM pg_database"
 # The relation, and the table that an index or a TOAST table belongs to.
@@ -67,7 +68,10 @@ class ServerDamage:
             until_then = Command("snapshot", "--from", "primary")
             return Remedy(Command("standby", "--rebuild").quoted, " replaces it; until then: ", until_then.quoted)
         return Remedy(
-            "check the disk, and rebuild the index or restore the table; then: ",
+            "check the disk, and rebuild a damaged index. The stores keep the last good snapshot, so this copy has a "
+            "table's rows: ",
+            Command("recover", *_COPY).quoted,
+            ". Put them into a new table, and drop the damaged one; then: ",
             Command("snapshot", "--full", "--from", "primary").quoted,
             ". For a snapshot with the damage: ",
             Command("snapshot", "--allow-damaged-pages").quoted,
@@ -127,7 +131,7 @@ async def record_damage(
 
 
 async def with_relations(failed: Sequence[FailedFile], dsn: str) -> tuple[DamagedFile, ...]:
-    """Describe the files whose page checksums have failed, with the table or index to which each belongs.
+    """Describe the files that have damaged pages, with the table or index to which each belongs.
 
     The names are looked up as far as the server at ``dsn`` answers. Only the first `_MAX_FILES` files are described,
     and one further entry stands for all others.

@@ -23,6 +23,7 @@ from threefold.kernel.machine.malloc import return_free_pages
 from threefold.kernel.machine.resources import compute_threads
 from threefold.kernel.machine.snapshot_memory import Buffers, buffers_within
 from threefold.kernel.network.rate_limit import RateLimit
+from threefold.protect.snapshot.page_headers import PageFault, page_faults
 from threefold.protect.snapshot.tar import MemberEnd, MemberKind, TarMember
 from threefold.storage.line.carrier import Rules
 from threefold.storage.line.sharing import background_rules, the_line
@@ -35,6 +36,9 @@ from threefold.storage.vault.uploads import Uploads
 
 _THREADS: Final = compute_threads()
 _INLINE_BYTES: Final = 32 * 1024  # most files are this small: handing one to a thread costs more than its work
+_RELATION_FOLDERS: Final = ("base/", "global/", "pg_tblspc/")
+
+_Work = asyncio.Future[tuple[bytes, bytes | None]]  # gives the result of `_compressed`
 
 
 class SnapshotPace:
@@ -115,6 +119,7 @@ class SnapshotPacker:
         self.directories: list[Directory] = []
         self.names: list[bytes] = []
         self.places: list[ChunkLocation] = []
+        self.faults: dict[int, dict[int, PageFault]] = {}  # of the pages of a chunk, by its number
         self.wal_mtime: int | None = None  # of pg_wal, or of the link with that name
         self._keyring = vault.keyring
         self._namer = ChunkNamer(vault.keyring)
@@ -124,7 +129,7 @@ class SnapshotPacker:
         self._clock = vault.clock
         self._numbers: dict[bytes, int] = {}
         self._chunker = Chunker()
-        self._at_work: deque[tuple[FileDraft, int, asyncio.Future[tuple[bytes, bytes | None]]]] = deque()
+        self._at_work: deque[tuple[FileDraft, int, dict[int, PageFault], _Work]] = deque()
         self._pack = self._new_pack()
         self._max_memory = max_memory
         self._expected_chunks = 0
@@ -165,7 +170,8 @@ class SnapshotPacker:
         for chunk in filter(None, chunks):
             file = self.files[-1]
             file.crc32c = google_crc32c.extend(file.crc32c, chunk)
-            self._at_work.append((file, len(chunk), self._start(chunk)))
+            faults = page_faults(chunk) if file.path.startswith(_RELATION_FOLDERS) else {}
+            self._at_work.append((file, len(chunk), faults, self._start(chunk)))
             while len(self._at_work) >= self._buffers.chunks_at_work:
                 await self._settle_oldest()
 
@@ -175,7 +181,7 @@ class SnapshotPacker:
             await self._settle_oldest()
         await self._send_pack()
 
-    def _start(self, chunk: bytes) -> asyncio.Future[tuple[bytes, bytes | None]]:
+    def _start(self, chunk: bytes) -> _Work:
         """Begin to name and compress a chunk, in a thread unless it is small, and return the future result."""
         loop = asyncio.get_running_loop()
         if len(chunk) > _INLINE_BYTES:
@@ -198,9 +204,11 @@ class SnapshotPacker:
 
         The order of the file is kept, so that neighbouring chunks share a pack.
         """
-        file, size, work = self._at_work.popleft()
+        file, size, faults, work = self._at_work.popleft()
         name, compressed = await work
         number = self._numbers.get(name)
+        if faults:
+            self.faults[len(self.names) if number is None else number] = faults
         if number is not None:
             file.chunks.append(number)
             return

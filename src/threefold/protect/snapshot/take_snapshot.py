@@ -13,7 +13,8 @@ The order of the steps makes the snapshot safe:
 1. The received files are compared with PostgreSQL's backup manifest.
 2. Every pack is on two stores.
 3. The WAL up to the stop LSN is settled. Without it the files cannot be recovered.
-4. Our manifest is written. It is withdrawn if a prune is deleting something that it names (vault/delete_intents.py).
+4. No page is damaged (page_check.py).
+5. Our manifest is written. It is withdrawn if a prune is deleting something that it names (vault/delete_intents.py).
 
 An attempt that fails earlier leaves packs behind. The next attempt finds their chunks and does not send them again.
 """
@@ -33,7 +34,7 @@ from threefold.kernel.machine.snapshot_memory import PACKS_IN_FLIGHT
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.postgres_versions import require_known
-from threefold.postgres.replication.base_backup import BackupEnded, BackupEvent, BackupStarted
+from threefold.postgres.replication.base_backup import BackupEnded, BackupEvent, BackupStarted, FailedFile
 from threefold.postgres.replication.connection import SystemIdentity
 from threefold.postgres.replication.stream_messages import (
     ArchiveData,
@@ -47,6 +48,7 @@ from threefold.protect.reports.lost_data import DATABASE, read_integrity
 from threefold.protect.snapshot.backup_manifest import ReceivedFile, check_received
 from threefold.protect.snapshot.changed_blocks import ChangedBlocks
 from threefold.protect.snapshot.damaged_pages import ServerDamage, record_damage, with_relations
+from threefold.protect.snapshot.page_check import PageCheck
 from threefold.protect.snapshot.parent import Incremental, NoParent, Parent, choose_parent
 from threefold.protect.snapshot.server_configuration import completed
 from threefold.protect.snapshot.server_link import ServerLink, ViaStandby, refuse_omitted_tablespaces, standby_errors
@@ -56,14 +58,15 @@ from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
 from threefold.storage.vault.delete_intents import NeededLog
-from threefold.storage.vault.manifest import Manifest, Summary, Tablespace, new_snapshot_id
+from threefold.storage.vault.manifest import DamagedFile, Manifest, Summary, Tablespace, new_snapshot_id
 from threefold.storage.vault.pack import ChunkLocation
+from threefold.storage.vault.patches import BLOCK_BYTES
 from threefold.storage.vault.revisions import original
 from threefold.storage.vault.server_record import ServerRecord
 from threefold.storage.vault.uploads import Uploads
 
-# Reused packs are checked at the start and after step 4. Safety rests on the second check. A longer snapshot also
-# checks them before step 4, so that a manifest rarely has to be withdrawn.
+# Reused packs are checked at the start and after step 5. Safety rests on the second check. A longer snapshot also
+# checks them before step 5, so that a manifest rarely has to be withdrawn.
 _RECHECK_AFTER_S: Final = 5.0
 _FULL_ON_REQUEST: Final = NoParent("it was requested")
 
@@ -137,16 +140,9 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
             await intake.finish()
         return_free_pages()  # the servers need memory now: the end of a base backup completes a segment of the log
         backup.check(intake)
-        damage = await _damage_of(link, facts.identity, ended, dsn, clock)
-        # This is also recorded without damage, which withdraws the findings of an earlier snapshot.
-        is_recorded = await record_damage(vault.stores, vault.keyring, clock, damage, backup.unread())
-        if damage.files and not is_recorded:
-            progress.note("`threefold status` will not show the damaged pages: too few stores answer")
         progress.step("snapshot-settle", "waiting for the copies and for the WAL that belongs to them", unit="objects")
         await pace.finish(uploads)
     return_free_pages()  # the manifest consists of small objects, which cannot reuse the buffers
-    if damage.files and not allow_damaged_pages:
-        raise Refused(f"no snapshot was stored, because {damage.text}", hint=damage.hint)
 
     summary = Summary(
         id=snapshot,
@@ -162,7 +158,6 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
         size=sum(file.size for file in intake.files),
         files=len(intake.files),
         tablespaces=backup.tablespaces(),
-        damaged_pages=damage.files,
     )
     manifest = backup.manifest(summary, intake)
     reused = [known[name] for name in manifest.names if name in known]
@@ -178,21 +173,30 @@ async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     if record is not None:
         wal_mtime = None if isinstance(link, ViaStandby) else intake.wal_mtime
         record = completed(record, {file.path for file in manifest.files}, wal_mtime, progress)
+
+    # Step 4: the pages. The damage is also recorded if there is none, which withdraws earlier findings.
+    faults = intake.faults if facts.block_size == BLOCK_BYTES else {}
+    found = await PageCheck(vault, replace(manifest, summary=summary), facts.segment_blocks, progress).damaged(faults)
+    damage = await _damage_of(link, facts.identity, ended, found, dsn, clock)
+    if not await record_damage(vault.stores, vault.keyring, clock, damage, backup.unread()) and damage.files:
+        progress.note("`threefold status` will not show the damaged pages: too few stores answer")
+    if damage.files and not allow_damaged_pages:
+        raise Refused(f"no snapshot was stored, because {damage.text}", hint=damage.hint)
+    summary = replace(summary, damaged_pages=damage.files)
     # Without `data_checksums`, a build that does not know the mark takes no incremental snapshot from this one.
     data_checksums = None if damage.files else facts.data_checksums
 
-    # Step 4: the manifest makes the snapshot visible.
+    # Step 5: the manifest makes the snapshot visible.
     manifest = replace(manifest, summary=summary, server=record, data_checksums=data_checksums)
     manifest_bytes, manifest_missing = await vault.publish(manifest)
     await _check_unaffected(vault, manifest, needed_log)
-    missing = _joined_by_store(uploads.missing, manifest_missing)
     return SnapshotInfo(
         summary,
         seconds=clock.monotonic() - began,
         sent=uploads.bytes + manifest_bytes,
         chunks=len(manifest.names),
         chunks_reused=len(reused),
-        missing=missing,
+        missing=_joined_by_store(uploads.missing, manifest_missing),
         read=backup.read,
         parent=original(backup.parent.summary.id) if isinstance(backup.parent, Parent) else None,
         full_reason=backup.parent.reason if isinstance(backup.parent, NoParent) else None,
@@ -208,6 +212,8 @@ class _ServerFacts:
     major: int
     segment_size: int
     data_checksums: str
+    block_size: int
+    segment_blocks: int
 
 
 async def _read_facts(link: ServerLink) -> _ServerFacts:
@@ -217,14 +223,19 @@ async def _read_facts(link: ServerLink) -> _ServerFacts:
     require_known(major, "the server")
     segment_size = parse_size(await link.show("wal_segment_size"))
     data_checksums = await link.show("data_checksums")
-    return _ServerFacts(identity, major, segment_size, data_checksums)
+    block_size = int(await link.show("block_size"))
+    segment_blocks = parse_size(await link.show("segment_size")) // block_size
+    return _ServerFacts(identity, major, segment_size, data_checksums, block_size, segment_blocks)
 
 
 async def _damage_of(
-    link: ServerLink, identity: SystemIdentity, ended: BackupEnded, dsn: str, clock: Clock
+    link: ServerLink, identity: SystemIdentity, ended: BackupEnded, found: Sequence[FailedFile], dsn: str, clock: Clock
 ) -> ServerDamage:
-    """Describe the damaged pages that the server has reported with the end of the backup. There may be none."""
-    files = () if ended.failed is None else await with_relations(ended.failed, dsn)
+    """Describe the damaged pages that the server has reported, and those that were ``found``. There may be none."""
+    files: tuple[DamagedFile, ...] = ()
+    if found or ended.failed is not None:
+        by_file = {failed.file: failed for failed in (*found, *(ended.failed or ()))}
+        files = await with_relations(list(by_file.values()), dsn)
     role = "standby" if isinstance(link, ViaStandby) else "primary"
     return ServerDamage(role, f"{identity.system_id}/{ended.timeline}", clock.now().isoformat(), files)
 
