@@ -15,7 +15,7 @@ from threefold.recover.machine.machine_check import MachineCheck, RecoveryMachin
 from threefold.recover.machine.offer import check_chosen
 from threefold.recover.plan.recovery_log import OpenLog
 from threefold.recover.plan.replay_plan import ReplayPlan
-from threefold.recover.plan.targets import Pinned, Time
+from threefold.recover.plan.targets import Time
 from threefold.recover.point.after_upgrade import programs_for
 from threefold.recover.point.origin_reading import OriginReading
 from threefold.recover.point.point_doubts import single_store_note
@@ -186,8 +186,7 @@ class Planner:
         request = self.request
         check = MachineCheck(binaries, self.progress, request.start.run_as if request.start else None)
         check.tolerates = request.open_anyway or request.start is None
-        looks_at_pin = isinstance(request.target, Pinned) and not request.production
-        check.is_copy = request.drill or request.isolated or looks_at_pin
+        check.is_copy = request.drill or request.isolated or request.looks_back
         check.way_out = "" if request.drill else "or go on without it: threefold recover --open-anyway"
         return check
 

@@ -27,7 +27,6 @@ from threefold.recover.machine.first_checks import check_first, inaccessible_par
 from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.placement import Placement
 from threefold.recover.plan.recovery_log import LogOpener, only_store, open_quorum_log
-from threefold.recover.plan.targets import Pinned
 from threefold.recover.planning import Planner
 from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.verdict import Verdict, verdict_of
@@ -176,7 +175,7 @@ def _begin_deciding_connections(request: RecoveryRequest, clock: Clock, progress
         production=request.production,
         drill=request.drill,
         isolated=request.isolated,
-        pinned=isinstance(request.target, Pinned),
+        looks_back=request.looks_back,
     )
     connections.last_check = request.last_check
     return connections

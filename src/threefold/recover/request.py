@@ -13,7 +13,7 @@ from threefold.protect.primary.cluster_manager import Tool
 from threefold.recover.machine.indexes import IndexRebuild
 from threefold.recover.plan.log_histories import WantedHistory
 from threefold.recover.plan.replay_plan import ReplayPlan
-from threefold.recover.plan.targets import Target
+from threefold.recover.plan.targets import Latest, Target
 from threefold.recover.point.protected_server import ProtectedServer
 from threefold.recover.point.verdict import Verdict
 from threefold.recover.replay.start_server import Promoted
@@ -85,6 +85,12 @@ class RecoveryRequest:
     stores_as_of: str = ""  # the earlier time whose state the stores show, in ISO format
     files: bool = False  # the caller restores the files next: the marker keeps their moment (files/set_restore.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
+
+    @property
+    def looks_back(self) -> bool:
+        """Tell whether an earlier moment is wanted, and not for production. The result is then an isolated copy."""
+        is_earlier = not isinstance(self.target, Latest) or bool(self.stores_as_of)
+        return is_earlier and not self.production
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,9 @@ from tests.support.sites.recovery import RecordedProgress
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.recover.conf_overrides import SEVERED
+from threefold.recover.plan.targets import parse_target
 from threefold.recover.postgresql_conf import effective
+from threefold.recover.request import RecoveryRequest
 from threefold.recover.server_settings import outbound_connections as connections
 from threefold.recover.server_settings.original_server import Decision
 from threefold.recover.server_settings.outbound_connections import OutboundConnections
@@ -89,6 +91,11 @@ async def test_a_copy_runs_without_workers_if_subscriptions_cannot_be_disabled(
 
 
 @pytest.mark.parametrize("production", [False, True])
-def test_a_pin_is_a_copy_unless_production_is_given(production: bool) -> None:
-    connections = OutboundConnections.of(None, SystemClock(), RecordedProgress(), production=production, pinned=True)
+@pytest.mark.parametrize("target", ["2027-01-02T10:00:00Z", "0/3000060", "name:a", "pin:a", "immediate", "latest"])
+def test_an_earlier_moment_is_a_copy_unless_production_is_given(target: str, production: bool) -> None:
+    as_of = "2027-01-02T10:00:00Z" if target == "latest" else ""
+    request = RecoveryRequest(parse_target(target), Path("data"), production=production, stores_as_of=as_of)
+    connections = OutboundConnections.of(
+        None, SystemClock(), RecordedProgress(), production=production, looks_back=request.looks_back
+    )
     assert connections.isolated is not production

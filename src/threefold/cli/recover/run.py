@@ -23,9 +23,10 @@ from threefold.host.recovering.machine_plan import WholeRecovery
 from threefold.host.recovering.recovery_order import RecoveryOrder
 from threefold.host.recovering.recovery_steps import take_recovery_steps
 from threefold.kernel import local_files
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.file_versions import FileVersions
 from threefold.kernel.installation import in_image, systemd_runs
+from threefold.kernel.output.remedy import FreeText
 from threefold.protect.components import Components
 from threefold.recover.files.files_request import pending_files
 from threefold.recover.folder.lasting_place import temporary_parent
@@ -84,7 +85,12 @@ async def _take_steps(
     order: RecoveryOrder, opening: AbstractAsyncContextManager[Components], given: RecoverOptions
 ) -> None:
     terminal = RecoveryTerminal(order, given.output)
-    await take_recovery_steps(order, opening, terminal)
+    try:
+        await take_recovery_steps(order, opening, terminal)
+    except Damaged as error:
+        if error.option == "--to" and given.production:  # otherwise the proposed command gives a copy
+            error.hint = FreeText(f"{error.hint} --production")
+        raise
     if not order.for_patroni:  # Patroni discards the folder of a method that fails
         terminal.verdict.raise_known_loss()
 

@@ -368,6 +368,5 @@ def with_newest_point(error: ThreefoldError, point: Reachable | None, into: str,
     if point is None:
         hint = "no snapshot is recoverable from these stores: bring back a missing store or its disk"
         return type(error)(error.message, hint=hint)
-    return Damaged(
-        f"{error.message}; {point.sentence}", hint=f"{point.command}{f' --from {only}' if only else ''} --into {into}"
-    )
+    hint = f"{point.command}{f' --from {only}' if only else ''} --into {into}"
+    return Damaged(f"{error.message}; {point.sentence}", hint=hint, option="--to")

@@ -187,7 +187,7 @@ class OutboundConnections:
         production: bool,
         drill: bool = False,
         isolated: bool = False,
-        pinned: bool = False,
+        looks_back: bool = False,
     ) -> OutboundConnections:
         """Decide from the options whether the recovered server is an isolated copy, or begin to check the original.
 
@@ -199,8 +199,8 @@ class OutboundConnections:
             return cls(progress, Decision(isolated=True, reason="--isolated was given", by_option=True))
         if production:
             return cls(progress, Decision(isolated=False, reason="--production was given", by_option=True))
-        if pinned:
-            return cls(progress, Decision(isolated=True, reason="a pin lacks all later saves"))
+        if looks_back:
+            return cls(progress, Decision(isolated=True, reason="an earlier moment lacks all later saves"))
         deciding = asyncio.create_task(decide(protected, clock)) if protected else None
         return cls(progress, _deciding=deciding, _protected=protected)
 
