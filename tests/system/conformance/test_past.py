@@ -85,6 +85,34 @@ async def test_a_time_that_the_store_no_longer_has_is_unknown(keeping):
     await store.close()
 
 
+@pytest.mark.parametrize("hours_ahead", [(0, -3), (0, 3), (-3, -3)], ids=["behind", "ahead", "this machine is wrong"])
+async def test_a_server_is_read_by_the_clock_of_most_stores(hours_ahead):
+    with ExitStack() as servers:
+        configs = []
+        for number, hours in enumerate(hours_ahead):
+            server = servers.enter_context(openssh(keeps=True))
+            program = server.home / "threefold-sftp"
+            program.write_text(program.read_text().replace("time.time_ns()", f"(time.time_ns() + {hours} * HOUR)"))
+            configs.append(replace(server.config, name=f"S{number}"))
+        store = open_store(configs[1])
+        await store.create("format", b"format")
+        await _seconds_pass()
+        moment = SystemClock().now() + timedelta(hours=hours_ahead[0])
+        await _seconds_pass()
+        await store.create("epochs/00000009", b"forged")
+
+        views = [open_store(replace(config, as_of=moment)) for config in configs]
+        assert [await views[1].read(key) for key in ("format", "epochs/00000009")] == [b"format", ABSENT]
+        for opened in (store, *views):
+            await opened.close()
+
+
+async def _seconds_pass() -> None:
+    """A difference between two clocks is measured only to within the time of a request."""
+    until_then = SystemClock().now() + timedelta(seconds=2)
+    await until(lambda: SystemClock().now() > until_then, "two seconds")
+
+
 @pytest.fixture
 def bucket() -> Iterator[KeepingMinio]:
     with keeping_minio() as server:

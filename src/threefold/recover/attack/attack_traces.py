@@ -19,6 +19,7 @@ from typing import Final
 
 from threefold.kernel.majority import QUORUM
 from threefold.recover.attack.unhide.version_rules import contents
+from threefold.storage.stores.keeping import clock_errors
 from threefold.storage.stores.object_version import History, ObjectVersion
 
 
@@ -51,7 +52,6 @@ _CLOCK_TOLERANCE: Final = timedelta(seconds=2)
 _MAX_PRUNE: Final = timedelta(hours=12)
 _SHOWN_BEFORE: Final = timedelta(days=3)
 _MAX_REPAIRS: Final = 2  # of objects that are replaced on the only store that tells
-_SAME_CLOCK: Final = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,13 +135,8 @@ def additions(evidence: Sequence[AttackEvidence]) -> list[Trace]:
 
 
 def wrong_clocks(evidence: Sequence[AttackEvidence]) -> dict[str, timedelta]:
-    """Return by how much each store is ahead of the clock that most stores have, if that is more than a minute.
-
-    This machine's clock decides between two stores that disagree.
-    """
-    clocks = sorted((each.ahead for each in evidence), key=abs)
-    common = max(clocks, key=lambda one: sum(abs(one - other) <= _SAME_CLOCK for other in clocks), default=timedelta())
-    return {each.store: each.ahead - common for each in evidence if abs(each.ahead - common) > _SAME_CLOCK}
+    """Return by how much each store with a wrong clock is ahead of the others."""
+    return clock_errors({each.store: each.ahead for each in evidence})
 
 
 def by_common_clock(evidence: Sequence[AttackEvidence]) -> list[AttackEvidence]:

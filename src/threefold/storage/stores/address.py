@@ -44,7 +44,7 @@ class StoreConfig:
     lock_mode: str = "COMPLIANCE"  # mode of new retention locks: COMPLIANCE or GOVERNANCE
     bulk_timeout: float = 60.0  # seconds that a pack or a segment may be without progress, while the store answers
     retries: int = 0  # by the client library; only for a bucket that is never written to (remote.py)
-    as_of: datetime | None = None  # open the store read-only, as it was at this time of its own clock
+    as_of: datetime | None = None  # open the store read-only, as it was at this time (past.py)
     # Only for SFTP, where ``secret_access_key`` is the text of a private key, or else a password.
     key_passphrase: str | None = field(default=None, repr=False)
     host_key: str = ""  # by which the server is recognised, such as "ssh-ed25519 SHA256:..."

@@ -20,6 +20,7 @@ from threefold.storage.kinds import KINDS
 
 ATTACK_PAGE: Final = "docs/howto/survive-an-attack.md"
 DEFAULT_PERIOD: Final = timedelta(days=14)
+SAME_CLOCK: Final = timedelta(minutes=1)
 
 
 GUIDE: Final = "docs/tutorial/install.md#4-create-the-bucket"
@@ -84,6 +85,16 @@ class BucketAnswers:
     is_aws: bool = False
     begins_uploads: bool = False  # the key may begin a multipart upload
     bucket: str = "BUCKET"
+
+
+def clock_errors(ahead: Mapping[str, timedelta]) -> dict[str, timedelta]:
+    """Return by how much each store is ahead of the clock that most stores have, if that is more than `SAME_CLOCK`.
+
+    ``ahead`` has their differences from this machine's clock, which decides between two stores that disagree.
+    """
+    clocks = sorted(ahead.values(), key=abs)
+    common = max(clocks, key=lambda one: sum(abs(one - other) <= SAME_CLOCK for other in clocks), default=timedelta())
+    return {store: own - common for store, own in ahead.items() if abs(own - common) > SAME_CLOCK}
 
 
 def parse_rules(document: bytes, *, with_disabled: bool = False) -> tuple[LifecycleRule, ...] | None:

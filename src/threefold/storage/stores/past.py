@@ -1,4 +1,4 @@
-"""A store as it was at an earlier time, by its own clock. Every reader works with it unchanged.
+"""A store as it was at an earlier time, by the clock that most stores have. Every reader works with it unchanged.
 
 An attacker with the site's keys can delete objects, and can add authentic ones. A store that keeps knows when each
 version arrived and when it was deleted, so the view has what `version_as_of` chooses. It has no beacons, and takes no
@@ -13,10 +13,10 @@ from __future__ import annotations
 
 import asyncio
 from bisect import bisect_right
-from collections.abc import AsyncGenerator, Callable, Coroutine
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from contextlib import aclosing, nullcontext
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
 from weakref import WeakSet
 
@@ -27,9 +27,10 @@ from threefold.kernel.output.words import moment as shown
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.storage.stores.address import StoreConfig
 from threefold.storage.stores.bucket_versions import BucketVersions, NoVersions
-from threefold.storage.stores.keeping import ATTACK_PAGE
+from threefold.storage.stores.keeping import ATTACK_PAGE, SAME_CLOCK, clock_errors
 from threefold.storage.stores.object_version import DELETION_MARGIN, ObjectVersion, version_as_of, with_true_dates
 from threefold.storage.stores.store import ABSENT, Gone, ListedObject, Page, RefusingStore, Unknown
+from threefold.storage.stores.store_time import seconds_ahead
 from threefold.storage.stores.time_limits import LIMITS
 
 if TYPE_CHECKING:
@@ -67,24 +68,31 @@ class _View(Protocol):
 
 
 class _ServerView:
-    """The view of a rented server. The server chooses the versions, so one listing has them all."""
+    """The view of a rented server. The server chooses the versions, so one listing has them all.
 
-    def __init__(self, server: KeptVersions, moment: datetime) -> None:
+    ``error_of`` gets the difference of the server's clock from this machine's, and returns by how much it is wrong.
+    """
+
+    def __init__(
+        self, server: KeptVersions, moment: datetime, error_of: Callable[[timedelta], Awaitable[timedelta]]
+    ) -> None:
         self._server = server
+        self._error_of = error_of
         self._moment = moment
         self._versions: dict[str, ObjectVersion] = {}
         self._keys: list[str] = []
 
     async def complete_since(self) -> datetime | None:
         """Load the view, and then ask for the time: what has expired meanwhile shows in the answer."""
-        moment = self._moment
+        error = await self._error_of((await self._server.status()).clock_offset)
+        moment = self._moment + error
         histories = await self._server.histories(
             arrived_before=moment + DELETION_MARGIN, removed_after=moment - DELETION_MARGIN
         )
         chosen = filter(None, (version_as_of(each, moment) for each in histories))
         self._versions = {each.key: each for each in chosen}
         self._keys = sorted(self._versions)
-        return (await self._server.status()).complete_since
+        return (await self._server.status()).complete_since - error
 
     async def find(self, key: str) -> ObjectVersion | None:
         return self._versions.get(key)
@@ -163,6 +171,7 @@ class _Listing:
     pages_before: int
 
 
+_CREATED: Final[WeakSet[PastStore]] = WeakSet()  # their clocks are compared
 _SHOWING: Final[WeakSet[PastStore]] = WeakSet()  # the open views of this process that can take a bucket's place
 _LONG_ANSWERS: Final[dict[tuple[object, ...], object]] = {}  # a command opens its stores several times
 
@@ -182,6 +191,7 @@ class PastStore(RefusingStore):
         self._view: _View | None = None
         self._opening: asyncio.Task[_View | Unknown] | None = None
         self._listings: dict[tuple[object, ...], _Listing] = {}
+        _CREATED.add(self)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
         """Read the object as it was, or up to ``length`` bytes from ``start``."""
@@ -279,7 +289,16 @@ class PastStore(RefusingStore):
             return _BucketView(self._config, self._moment)
         from threefold.storage.stores.sftp.kept import KeptVersions  # noqa: PLC0415 (asyncssh is slow to import)
 
-        return _ServerView(KeptVersions(self._config, self._clock), self._moment)
+        return _ServerView(KeptVersions(self._config, self._clock), self._moment, self._clock_error)
+
+    async def _clock_error(self, ahead: timedelta) -> timedelta:
+        """Return the error of this server's clock, which is ``ahead`` of this machine's. That may be wrong too."""
+        if abs(ahead) <= SAME_CLOCK:
+            return timedelta()
+        configs = {other.name: other._config for other in _CREATED if other._moment == self._moment}  # noqa: SLF001
+        others = await seconds_ahead([configs[name] for name in configs.keys() - {self.name}], self._clock)
+        clocks = {name: timedelta(seconds=-seconds) for name, seconds in others.items()}
+        return clock_errors(clocks | {self.name: ahead}).get(self.name, timedelta())
 
     async def close(self) -> None:
         """Release the connections."""
