@@ -49,6 +49,22 @@ def allowed(monkeypatch):
     return limit
 
 
+async def test_a_deep_chain_of_folders_takes_few_calls_for_each(stores, root, monkeypatch):
+    depth = 200
+    calls = []
+    lstat = os.lstat
+
+    def counting(path, **options):
+        calls.append(path)
+        return lstat(path, **options)
+
+    async with keeping(stores, root) as running:
+        write_files(root, {"a/" * depth + "file": b"bottom"})
+        monkeypatch.setattr(os, "lstat", counting)
+        assert (await stored_contents(stores, await running.commit()))["a/" * depth + "file"] == b"bottom"
+    assert len(calls) < 10 * depth
+
+
 async def test_fanotify_sees_old_new_and_moved_folders(stores, root, tmp_path, fanotify):
     write_files(tmp_path, {"outside/inner/file": b"1"})
     async with keeping(stores, root) as running:

@@ -452,7 +452,13 @@ class FolderSource:
     def _is_inside(self, path: bytes) -> bool:
         """Return whether a path really is in the set: no folder above it is a link that is not followed."""
         parent = self.full(path.rpartition(b"/")[0])
-        return not path or os.path.realpath(parent) == parent
+        try:  # the kernel resolves a path in one call, while `realpath` makes one for each folder
+            if not path or _opened_identity(parent)[2] == parent:
+                return True
+        except OSError as error:
+            if error.errno == errno.ENOENT:
+                return True
+        return os.path.realpath(parent) == parent
 
     def _children(self, folder: bytes) -> Iterator[bytes]:
         """List the paths in a folder in sorted order, after ``before_listing`` has had the chance to watch it."""
@@ -517,11 +523,15 @@ def _full(roots: dict[bytes, bytes], path: bytes) -> bytes:
 
 
 def _identity(path: bytes) -> tuple[int, int, bytes] | None:
-    """Return the device, the inode and the real path of what a path leads to, or None if it cannot be opened."""
-    try:
-        descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
-    except OSError:
-        return None
+    """Return the `_opened_identity` of a path, or None if it cannot be opened."""
+    with suppress(OSError):
+        return _opened_identity(path)
+    return None
+
+
+def _opened_identity(path: bytes) -> tuple[int, int, bytes]:
+    """Return the device, the inode and the real path of what a path leads to. Raises OSError."""
+    descriptor = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:
         found = os.fstat(descriptor)
         return found.st_dev, found.st_ino, os.readlink(b"/proc/self/fd/%d" % descriptor)

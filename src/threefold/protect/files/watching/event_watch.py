@@ -268,9 +268,15 @@ class Watch:
             self._drain()
 
     def _drain(self) -> None:
-        """Move the events of the inotify queue to the list that the next `read` returns."""
-        for watch, mask, _, name in self._inotify.read(timeout=0):
-            self._found += self._meanings(watch, mask, os.fsencode(name))
+        """Move the events of the inotify queue to the list that the next `read` returns.
+
+        An event of a file's own watch concerns all its names, which can be thousands. Of equal ones, the last counts.
+        """
+        events = self._inotify.read(timeout=0)
+        last = {event: place for place, event in enumerate(events) if len(self._files.names(event.wd)) > 1}
+        for place, event in enumerate(events):
+            if last.get(event, place) == place:
+                self._found += self._meanings(event.wd, event.mask, os.fsencode(event.name))
 
     def _meanings(self, watch: int, mask: int, name: bytes) -> list[tuple[bytes, Happened]]:
         """Translate one inotify event into the paths that it concerns, each with what has happened to it.
