@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import shlex
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import pairwise
 from typing import Any, Final
 
 from threefold.kernel.output.words import plural
@@ -14,7 +15,7 @@ from threefold.kernel.parsing.time_text import iso
 from threefold.protect.files.restoring.browse import full_name, milliseconds, stored_path
 from threefold.protect.files.restoring.restore_result import PathTally
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.choice import Chooser, Lineage, Moment
+from threefold.storage.files.choice import NO_LIMIT, Lineage, Moment, Why
 from threefold.storage.files.file_version import Kind, Version, decode, microseconds, origin_of, shown, time_of
 from threefold.storage.files.set_objects import CHANGES_TO_ACCEPT, NoticeKind, SetNotice
 from threefold.storage.quorum.log_parts import part_of
@@ -203,21 +204,29 @@ def _fuller_moment(catalogue: Catalogue, moment: Moment, restored: int) -> tuple
 def _steps(catalogue: Catalogue, moment: Moment, since_us: int) -> Counter[int]:
     """Count by how much the number of files changed at each time between ``since_us`` and the moment.
 
-    A deletion is left out if the moment's recovery gives that file anyway.
+    A deletion is left out if the moment's recovery gives that file anyway. A file that has moved never counts twice,
+    also if a scan has found its deletion long after its arrival.
     """
-    chooser = Chooser(catalogue.summary.branches, moment)
-    end_us, steps = microseconds(moment.at) if moment.at else None, Counter[int]()
+    given = {version.path for version, why in catalogue.select(moment) if why is not Why.CURRENT}
+    lineage = Lineage(catalogue.summary.branches, moment)
+    end_us = microseconds(moment.at) if moment.at else NO_LIMIT
+    steps = Counter[int]()
+    arrivals = defaultdict[int, list[int]](list)  # of the files that are still there, by the hash of their content
+    deletions = []
     for _, records in catalogue.table.walk():
-        versions, own, was_file = list(map(decode, records)), [], False
-        for each in chooser.lineage.visible(versions):
-            if (each.kind is Kind.FILE) != was_file and (end_us is None or each.changed_us <= end_us):
-                was_file = not was_file
-                own.append((each.changed_us, 1 if was_file else -1))
-        if own and not was_file and (chosen := chooser.choose(versions)) and chosen.version.kind is Kind.FILE:
-            own.pop()
-        for changed_us, step in own:
-            if changed_us > since_us:
-                steps[changed_us] += step
+        history = [version for version in lineage.visible(list(map(decode, records))) if version.changed_us <= end_us]
+        for before, version in pairwise([Version(b""), *history]):
+            if version.changed_us <= since_us or (before.kind is Kind.FILE) == (version.kind is Kind.FILE):
+                continue
+            if version.kind is Kind.FILE:
+                steps[version.changed_us] += 1
+                if history[-1].kind and history[-1].data == version.data:
+                    arrivals[hash(version.data)].append(version.changed_us)
+            elif version is not history[-1] or version.path not in given:
+                deletions.append((version.changed_us, hash(before.data)))
+    for deleted_us, content in deletions:
+        arrived_us = arrivals[content].pop() if arrivals[content] else deleted_us
+        steps[min(arrived_us, deleted_us)] -= 1
     return steps
 
 
