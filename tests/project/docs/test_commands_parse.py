@@ -25,6 +25,11 @@ LANGUAGES = {"console", "ini", "json", "mermaid", "sh", "sql", "text", "toml", "
 OTHER_PROGRAMS = {"--build-arg", "--max-buckets", "--object-lock-enabled-for-bucket", "--with-new-stores"}
 # Commands that need one of several options. They check that themselves, after the parser.
 ONE_REQUIRED = {"files restore": ("--into", "--in-place")}
+# An address for alerts, a login in a URL or a dsn, a variable with a literal value, and a password in SQL.
+SECRET = re.compile(
+    r"--(alert-)?(phone|webhook|heartbeat)[ =](?!file:|env:)|://[^/\s]*:[^/\s]*@|password=(?!file:|env:)"
+    r"|(PASSWORD|PASSPHRASE|SECRET|KEY|TOKEN)=(?!\"?\$)|PASSWORD '"
+)
 
 
 @pytest.fixture(autouse=True)
@@ -137,6 +142,13 @@ def test_each_option_in_the_text_exists(page: str) -> None:
     named = {span: re.split(r"[ =]", span.text)[0] for span in spans(page) if span.text.startswith("--")}
     wrong = [str(span) for span, option in named.items() if option not in options() | OTHER_PROGRAMS]
     assert not wrong, "\n".join(["options that no command has:", *wrong])
+
+
+@pytest.mark.parametrize("page", guides())
+def test_no_command_contains_a_secret(page: str) -> None:
+    """What is typed reaches the history, the list of processes, and the logs of sudo and PostgreSQL."""
+    typed = [*commands(page), *(block for block in blocks(page) if block.language == "sql")]
+    assert not [str(command) for command in typed if SECRET.search(command.text)]
 
 
 @pytest.mark.parametrize("page", guides())

@@ -49,7 +49,7 @@ async def test_protect_an_existing_postgresql() -> None:
         del server.settings["synchronous_standby_names"]  # the page sets it
         await server.start()
         guide = Guide(page, shell, {"5499": str(port)})
-        for statement in role.replace("'...'", f"'{PASSWORD}'").split(";\n"):
+        for statement in [*role.split(";\n"), f"ALTER ROLE threefold PASSWORD '{PASSWORD}'"]:
             await here.primary.sql(statement)
         hba = server.data_dir / "pg_hba.conf"
         hba.write_text(admits.replace("hostssl", "host").replace("203.0.113.7/32", "127.0.0.1/32") + hba.read_text())

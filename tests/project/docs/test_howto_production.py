@@ -18,7 +18,7 @@ async def test_a_clone_takes_over_and_the_original_goes_back() -> None:
     async with application() as (here, shell, words):
         for url, store in zip(README_STORES, here.stores.values(), strict=True):
             words[url] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{store.port}'"
-        words |= {"https://chat.example.com": f"http://127.0.0.1:{free_port()}", " --service": ""}
+        words[" --service"] = ""
         readme = Guide("README.md", shell, words)
         readme.skip_to("threefold init")
         await readme.run()

@@ -106,10 +106,10 @@ async def _keys(system: System) -> None:
     shares.mkdir()
     await system.shell.run("threefold keys split --to .")
     _name_shares(system, ".")
-    guide = system.guide("docs/howto/keep-the-key.md", **{"'...'": passphrase})
+    guide = system.guide("docs/howto/keep-the-key.md")
     key = system.home.folder / "keys/master.key"
     key.rename(key.with_suffix(".away"))
-    for _ in range(3):
+    for _ in range(2):
         await guide.run()
         await system.remove("srv/crm")
     key.with_suffix(".away").rename(key)

@@ -14,7 +14,6 @@ from tests.support.docs.guide import Guide
 from tests.support.docs.own_site import README_STORES, application
 from tests.support.docs.terminal import UP, Terminal, Typed
 from tests.support.invariant import check_invariant
-from tests.support.ports import free_port
 from tests.support.storage.clouds import AZURE, REGION, emulated_clouds
 from tests.support.storage.sftp_servers import SftpServer, openssh
 
@@ -55,7 +54,6 @@ async def test_the_readme_protects_and_recovers_an_application(rented: list[Sftp
             shell.variable(f"{name}_KEY", str(server.key_file))
             shell.variable(f"{name}_SECRET", "")
         words[README_STORES[2]] = f"'s3://crm-dr/crm?endpoint=http://127.0.0.1:{here.stores['S3'].port}'"
-        words["https://chat.example.com"] = f"http://127.0.0.1:{free_port()}"
         words[" --service"] = ""  # tests/system/containers/test_unattended.py runs it with systemd
         guide = Guide("README.md", shell, words)
         guide.skip("make package")  # tests/system/containers/test_package.py runs it
@@ -96,7 +94,7 @@ async def test_the_readme_works_with_the_plain_urls_of_three_clouds(tmp_path: Pa
             for name, value in providers.variables.items():
                 shell.variable(name, value)
             words |= dict(zip(README_STORES, (f"{each}://acme-dr/crm" for each in ("s3", "gs", "az")), strict=True))
-            words |= {"https://chat.example.com": f"http://127.0.0.1:{providers.server_port}", " --service": ""}
+            words[" --service"] = ""
             guide = Guide("README.md", shell, words)
             guide.skip_to("threefold init")
             print(said := await guide.run())

@@ -91,6 +91,11 @@ def _lines(block: Block) -> tuple[str, ...]:
     return tuple(line.strip() for line in block.text.splitlines())
 
 
+def _only_for_a_change(address: str) -> Callable[[str], str]:
+    """Answer `alerts set` with the address, and the same question of `init` with Enter."""
+    return lambda screen: address if screen.endswith("[unchanged]: ") else ""
+
+
 def fetched_file(machine: BareMachine, report: str) -> str:
     """Type the command for the server that a report has printed, and return the recovery file that scp would copy."""
     (command,) = re.findall(r"sudo install .*? ~\w+", unwrapped(report))
@@ -117,14 +122,14 @@ class Company:
         self._net = net
         self._receiver = f"{net.name}_receiver"
         self.bucket, endpoint = keeping_bucket(net)
-        self.answers = {
+        self.answers: dict[str, str | Callable[[str], str]] = {
             "access key id": self.bucket.config.access_key_id,
             "secret access key": self.bucket.config.secret_access_key,
             "file with the private key": "store-key",
             "Is it one of them": "y",
             "Password of crm": "of-the-application",
             r"database's site\?": "n",
-            r"How long may a save wait|Where do alerts go": "",
+            "How long may a save wait": "",
             r"Use it\?|Do you want to continue|Go on\?": "y",
         }
         self.server = self.machine("server")
@@ -140,6 +145,8 @@ class Company:
             "https://ntfy.sh": f"ntfy://{receiver}",
             "https://hc-ping.com": f"http://{receiver}",
         }
+        self.answers["Where do alerts go"] = _only_for_a_change(f"ntfy://{receiver}/acme-k7x2m9q4")
+        self.answers["this heartbeat"] = _only_for_a_change(f"http://{receiver}/5bf66975")
 
     def machine(self, name: str, *options: str) -> BareMachine:
         """Boot a Debian whose administrator answers the questions as the tutorial does."""

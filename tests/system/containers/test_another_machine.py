@@ -51,7 +51,7 @@ def _protect_and_destroy(net: Network, installation: str, stores: Stores) -> tup
         crm.order()
     script = "\n".join(readme_with_pip()[:3])
     script = re.sub("|".join(stores.for_readme), lambda found: stores.for_readme[found[0]], script)
-    print(output := old.user(re.sub(r"--alert-webhook \S+", "", script), KEYS))
+    print(output := old.user(script, KEYS))
     old.wait_until_protected()
     sheet = old.user("cat dr/recovery-sheet.html")
     with crm.uploading(then=lambda: podman("kill", old.name)):

@@ -67,7 +67,7 @@ def _readme(net: Network) -> list[str]:
     """Start the stores, from the unpacked archive. Returns the README's commands after `make package`, for them."""
     options = [f"--volume={packages()}/unpacked:/else where:ro", "--env=PATH=/else where/bin:/usr/bin"]
     words = Stores(net, "crm", bare_machine_image(), *options).for_readme
-    words["https://chat.example.com"] = "http://127.0.0.1:9"
+    words["--max-wait 30s"] = "--max-wait 30s --alert-webhook http://127.0.0.1:9/hooks/dr"  # in place of the question
     texts = [each.text.removeprefix("make package && ") for each in commands("README.md")]
     return [re.sub("|".join(words), lambda found: words[found[0]], text) for text in texts]
 

@@ -59,8 +59,7 @@ class Site:
         wait_for_log(self._hook, "listening")
         hook = f"http://{address_of(self._hook)}:8000"
         words = {
-            "30s": max_wait,
-            "https://chat.example.com": hook,
+            "--max-wait 30s": f"--max-wait {max_wait} --alert-webhook {hook}/hooks/dr",  # there is no terminal to ask
             "/var/lib/postgresql/": "/srv/",
             **self._stores.for_readme,
         }

@@ -105,7 +105,8 @@ async def _start_primary(testbed: PageTestbed) -> None:
     with testbed.net.namespaces["db"].inside():
         run_without_waiting(server.start(wait=False))
     await testbed.until(server.ready, "primary")
-    await testbed.sql("db", first_block(_FIRST_STEPS, "sql").replace("...", PASSWORD))
+    await testbed.sql("db", first_block(_FIRST_STEPS, "sql"))
+    await testbed.sql("db", f"ALTER ROLE threefold PASSWORD '{PASSWORD}'")
     await testbed.sql("db", clients.SCHEMA)
     await testbed.sql("db", f"CREATE ROLE {USER} LOGIN PASSWORD '{PASSWORD}'")
     await testbed.sql("db", f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {USER}")

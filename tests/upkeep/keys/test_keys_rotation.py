@@ -146,7 +146,7 @@ async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() 
 
 
 @pytest.mark.slow
-async def test_new_passphrase_and_new_shares_for_the_same_key() -> None:
+async def test_new_passphrase_and_new_shares() -> None:
     async with site_with_wrapped_key() as env:
         await stop(await env.protect())
         first = await run_keys(env, "split")
@@ -157,10 +157,11 @@ async def test_new_passphrase_and_new_shares_for_the_same_key() -> None:
         for number, words in enumerate(old):
             (env.home / f"old-{number}").write_text(words)
         (env.home / "phrase").write_text("a quite new passphrase\n")
-        await run_keys(env, "rotate", "--passphrase", "--new-passphrase-file", env.home / "phrase")
+        change = ["rotate", "--passphrase", "--new-passphrase-file", env.home / "phrase"]
+        await run_keys(env, *change, "--share-file", paper[0], "--share-file", paper[1])
         assert [len(each) for each in await wrapped_keys_on(env)] == [2, 2, 2]
-        assert keyring_of(env).ids == Keyring(MASTER).ids
-        unwrap((env.home / "wrapped.key").read_bytes().strip(), Passphrase("a quite new passphrase"))
+        opened = unwrap((env.home / "wrapped.key").read_bytes().strip(), Passphrase("a quite new passphrase"))
+        assert opened.founding == Keyring(MASTER).key_id != opened.key_id == keyring_of(env).key_id
 
         for options, opens in (
             (["--passphrase-file", env.home / "phrase"], True),
@@ -179,6 +180,26 @@ async def test_new_passphrase_and_new_shares_for_the_same_key() -> None:
             env, "export", "--to", env.home / "k", code=3, **_without_key_file(env, "a quite new passphrase")
         )
         assert "already exists" in again["error"]
+
+
+@pytest.mark.slow
+async def test_a_new_passphrase_never_ends_with_a_key_that_an_earlier_one_opens() -> None:
+    """The prepared key is that of `--key`, or of a run that was killed. Shares that are not given are replaced."""
+    async with site_with_wrapped_key() as env:
+        protecting = await env.protect()
+        await run_keys(env, "rotate", "--key", "--new-shares", THREEFOLD_PASSPHRASE=PASSPHRASE)
+        known = keyring_of(env).ids
+        killed = env.run("keys", "rotate", "--passphrase", "--json")
+        await killed.wait_for_output("is in every store")
+        killed.kill()
+        done = await run_keys(env, "rotate", "--passphrase", "--to", env.home)
+        assert done["keys"][:2] == list(known)
+        assert done["in_force"] == done["keys"][-1] not in known
+        assert [len(each) for each in await wrapped_keys_on(env)] == [2, 2, 2]
+        first, second, _ = env.home.glob("*.share")
+        await run_keys(env, "verify", "--share-file", first, "--share-file", second)
+        await env.primary.sql("CREATE TABLE later AS SELECT 1")
+        assert protecting.code is None, protecting.output
 
 
 def _without_key_file(env: Site, phrase: str) -> dict[str, str]:

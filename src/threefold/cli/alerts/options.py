@@ -21,7 +21,7 @@ class SetOptions(SystemOptions, work="change:set_alerts"):
     """Choose where alerts go and which heartbeat is called, and send a test message.
 
     Without options, it asks. Each receiver replaces the earlier one of its kind, and the others stay. Addresses are
-    stored as secrets; env:NAME and file:PATH refer to one instead. Exit code 1 if a receiver does not accept the test.
+    secrets, so give an option file:PATH or env:NAME. Exit code 1 if a receiver does not accept the test.
 
     A new heartbeat is called once. Running services are restarted, unless that would interrupt the application.
 
@@ -31,7 +31,7 @@ class SetOptions(SystemOptions, work="change:set_alerts"):
 
     [bold]Telegram:[/] tgram://BOT_TOKEN/CHAT_ID
 
-    [bold]Example:[/] threefold alerts set --phone https://ntfy.sh/acme-k7x2m9q4
+    [bold]Example:[/] threefold alerts set
     """
 
     @classmethod

@@ -7,6 +7,7 @@ import shutil
 from tests.support.waiting import Failed, Polls
 from tests.system.life import checks, findings, settings
 from tests.system.life.application import LARGE
+from tests.system.life.machine import DISK
 from tests.system.life.steps import STRAY_FILE
 from tests.system.life.stores import Bucket, SshServer
 from tests.system.life.world import Site, World
@@ -66,13 +67,18 @@ def rotate_keys(world: World, site: Site) -> None:
 
 
 def change_master_key(world: World, site: Site) -> None:
-    """Follows docs/howto/keep-the-key.md."""
-    for words in ("keys rotate --key", "keys rotate --activate"):
-        site.threefold(words, THREEFOLD_PASSPHRASE=world.passphrase).result()
+    """A person has left. The services have to follow without a restart; the stores' keys are a step of their own."""
+    leader = site.status()["leader"]["pid"]
+    world.passphrase = f"{world.passphrase} again"
+    (site.machine.disk / "new-passphrase").write_text(world.passphrase)
+    site.threefold(f"keys rotate --passphrase --new-passphrase-file {DISK}/new-passphrase").result()
+    for unfinished in site.settings.parent.glob("keys/change-*"):
+        shutil.rmtree(unfinished)
     world.key_files = {f"keys/{path.name}": path.read_text() for path in site.settings.parent.glob("keys/*.key")}
     settings.spread(world)
-    site.restart_up()
     checks.until_protected(site)
+    if site.status()["leader"]["pid"] != leader:
+        world.fault("change", "the new master key has needed a restart of the DRaaS server")
     for words in ("snapshot", "keys verify"):
         site.threefold(words).result()
 
