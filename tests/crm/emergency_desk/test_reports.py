@@ -31,8 +31,11 @@ from threefold_crm.model.crm_errors import Conflict, Forbidden, Invalid
 from threefold_crm.model.customer_words import DEFAULTS, CustomerWords
 from threefold_crm.model.permissions import SYSTEM, Actor, UserRole
 from threefold_crm.pages.readiness.outreach_pages import translations
+from threefold_crm.readiness.damage.estimate_inputs import Window, read_pools
+from threefold_crm.readiness.damage.formulas import NONE
 from threefold_crm.readiness.incidents.incidents import open_by_hand
 from threefold_crm.readiness.outreach import texts, waves
+from threefold_crm.readiness.outreach.audience import IncidentScope
 from threefold_crm.sql.migrate import crm_set, migrate
 
 REPORT = {"name": "Person 7x", "email": "p7@example.com", "subject": "No <b>parcel", "body": "Call me"}
@@ -123,26 +126,36 @@ async def test_the_status_page_follows_the_day_and_shows_only_what_is_published(
 
     incident = await office.open_incident()
     await office.post(f"{incident}/next-update", next_update_at="2099-01-01T10:00:00Z")
-    await office.tell(incident, subject="A <i>fire", body="Dear {name}, we are down. Sorry about {issue}.")
-    await office.tell(incident, subject="Secret", body="Secret", publish="no")
+    await office.tell(
+        incident, subject="A <i>fire", body="Dear {name}, we are down. Sorry about {issue}.", publish="true"
+    )
+    await office.tell(incident, subject="Secret", body="Secret")
     await office.post(f"{incident}/outreach/scope", open_issues="true")
     await office.tell(incident, subject="Secret for some", body="Secret")
     page = await office.read("/help")
     assert all(
         text in page
-        for text in ("is disrupted", "Next update: 2099-01-01 10:00 UTC", "A <i>fire Dear customer, we are down. Rep")
+        for text in (
+            "is disrupted",
+            "Next update: 2099-01-01 10:00 UTC",
+            "A <i>fire Dear customer, we are down. Sorry about ….",
+        )
     )
     assert "Secret" not in page
     assert "began" not in page  # an attack's start stays internal
-    await office.tell(incident, subject="For some", body="Chosen", publish="yes")
+    await office.tell(incident, subject="For some", body="Chosen", publish="true")
+    await office.post(f"{incident}/outreach/messages/1/stop")
     assert "Chosen" in await office.read("/help")
+    await office.post(f"{incident}/outreach/messages/4/stop")
+    assert "Chosen" not in await office.read("/help")
     with pytest.raises(Invalid):
         await office.post(f"{incident}/public-text", public_text="Dear {name}")
+    await office.post(f"{incident}/public-text", public_text="By hand")
     await office.post(f"{incident}/public-text", public_text="")
     assert "Our message" not in await office.read("/help")
 
     await office.post(f"{incident}/outreach/scope")
-    await office.tell(incident, script="all-clear")
+    await office.tell(incident, script="all-clear", publish="true")
     returning = await office.read("/help")
     assert ("Our service is returning" in returning, "Next update" in returning) == (True, False)
     await office.post(f"{incident}/resolve", anyway="true")
@@ -176,15 +189,34 @@ def test_an_overdue_update_and_an_outdated_text(hours, silent_since, expected) -
     assert (status.state, status.is_overdue, len(status.messages)) == expected
 
 
-def test_a_published_notice_has_no_detail_of_a_customer() -> None:
-    body = "Hi {first_name},\n\nWe are down. Your {product} is late.\nWe fix {incident}.\n\nNext: {next_update}.\n\nBye"
-    published = texts.for_everybody(texts.Text("en", "For {company}", body), "it", CustomerWords())
-    assert published == "Hi customer,\n\nWe are down. \nWe fix it.\n\nBye"
+def test_a_published_notice_is_whole_and_has_no_detail_of_a_customer() -> None:
+    body = "Hi {first_name}, do not order now. Call us on 0800 123456. Your {product} is late. Next: {next_update}."
+    published = texts.for_everybody(texts.Text("en", "For {company}", body), {"next_update": "14:00"}, CustomerWords())
+    assert published == "For …\n\nHi customer, do not order now. Call us on 0800 123456. Your … is late. Next: 14:00."
 
 
-def test_an_abbreviation_or_a_date_leaves_no_half_sentence_on_the_status_page() -> None:
-    body = "Es hat gebrannt. Wir melden uns am 8. Januar bis ca. {next_update} wieder. Danke."
-    assert texts.for_everybody(texts.Text("de", "", body), "it", CustomerWords()) == "Es hat gebrannt. Danke."
+@pytest.mark.parametrize(
+    ("scope", "numbers"),
+    [
+        (IncidentScope(), {1, 2, 3, 4, None}),
+        (IncidentScope(cities=("Ulm",)), {1, 2}),
+        (IncidentScope(open_issues=True), {1, 3}),
+        (IncidentScope(cities=("Ulm",), open_issues=True), {1}),
+    ],
+)
+async def test_the_damage_counts_each_private_customer_with_only_their_orders(desk: Desk, scope, numbers) -> None:
+    """Customers 1 and 2 share the account of their city, and 3 and 4 share one with an order without a customer."""
+    await desk.feed(
+        "UPDATE customers SET city = 'Ulm' WHERE id < 3; INSERT INTO orders"
+        " SELECT n, n, n, 'EUR', current_date - 1 FROM unnest('{1,2,3,4,99}'::int[]) n"
+    )
+    for number in (1, 3):
+        await desk.crm.create("queries", subject="Late", contact_id=await desk.contact(number))
+    now = datetime.now(UTC)
+    async with desk.crm.database.read() as connection:
+        pools = await read_pools(connection, Window(now.date() - timedelta(days=9), now.date(), *[now] * 4), scope)
+    expected = {str(await desk.contact(number)): 100 * number for number in numbers - {None}}
+    assert pools["won"]["EUR"].customers == expected | ({NONE: 9900} if None in numbers else {})
 
 
 @pytest.mark.parametrize(("language", "for_english"), [("de", None), ("en", "en")])
@@ -214,7 +246,7 @@ async def test_every_text_for_customers_can_be_replaced(office: Office, tmp_path
     async with desk.crm.database.write(SYSTEM) as tx:
         await mail_queue.send_receipt(tx, "queries", await desk.crm.get("queries", case))
     await office.post(f"{incident}/outreach/scope", open_issues="true")
-    await office.tell(incident, script="all-clear")
+    await office.tell(incident, script="all-clear", publish="true")
     identity = replace(IDENTITY, report_path="/help", reads_mailbox=False, subaddress=True)
     with smtp_server() as inbox:
         parts = (SystemClock(), SmtpServer("127.0.0.1", inbox.port, "none"), identity, SentJournal(tmp_path), TIMING)

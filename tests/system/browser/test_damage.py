@@ -12,6 +12,8 @@ from tests.support.crm import damage_example
 from threefold_crm.model.permissions import SYSTEM
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
+# Taps during the request, and after its answer, until the next page is there.
+_TAPS = "button => { button.click(); setInterval(() => button.click(), 20); }"
 
 
 async def test_the_damage_before_during_and_after_an_incident(crm: CrmServer, browser: Browser) -> None:
@@ -77,5 +79,7 @@ async def _add_cost(ada: Person, kind: str, label: str, amount: str) -> None:
     await page.get_by_label("Amount").fill(amount)
     await page.get_by_role("combobox", name="Account").fill("Bol")
     await page.get_by_role("option", name="Bolt").click()
-    await page.get_by_role("button", name="Add", exact=True).click()
+    await page.get_by_role("button", name="Add", exact=True).evaluate(_TAPS)
     await expect(page.get_by_role("cell", name=label, exact=True)).to_be_visible()
+    await page.reload()
+    await expect(page.get_by_role("cell", name=label, exact=True)).to_have_count(1)

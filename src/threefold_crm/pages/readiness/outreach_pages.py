@@ -186,15 +186,12 @@ def digest_of(wording: Wording, public_text: str) -> str:
 
 
 def _public_text(context: Mapping[str, Any], wording: Wording) -> str:
-    """Return what a desk's status page will show of a notice, or "".
-
-    A notice for only some customers appears there only if the employee chooses that.
-    """
-    words, choice = context["words"], context["sent"].get("publish", "if-all")
-    if words is None or not (choice == "yes" or (choice == "if-all" and wording.scope.is_everyone)):
+    """Return what a desk's status page will show of a notice, or "" unless the employee has ticked that."""
+    words = context["words"]
+    if words is None or context["sent"].get("publish") not in {"true", "yes"}:
         return ""
     text = texts.for_language(wording.texts, words.text("language"))
-    return texts.for_everybody(text, wording.shared["incident"], words)
+    return texts.for_everybody(text, wording.shared, words)
 
 
 _PRODUCT_CHOICES: Final = """
@@ -350,13 +347,12 @@ async def start(request: Request, ctx: CurrentContext, incident: str) -> Respons
         if sent.get("previewed") not in {None, digest_of(wording, public_text)}:
             raise Invalid("the text or the scope has changed since the preview", hint="read this preview, then start")
         number = number_of(sent["number"]) if "number" in sent else context["number"]
-        is_new = await outreach_messages.start(tx, id_, draft, wording.scope, number)
-        if is_new and public_text:
-            await incidents.change(tx, id_, {"public_text": public_text})
+        is_new = await outreach_messages.start(tx, id_, draft, wording.scope, number, public_text)
         if is_new and sent.get("script") == _ALL_CLEAR:
             row = context["incident"]
             restored_at = row["restored_at"] or min(tx.now, row["resolved_at"] or tx.now)
-            await incidents.change(tx, id_, {"restored_at": restored_at, "next_update_at": None})
+            ended = {"restored_at": restored_at, "next_update_at": None, "public_text": public_text}
+            await incidents.change(tx, id_, ended)  # an earlier public text is no longer true
         return redirect_reply(
             f"/incidents/{id_}/outreach", f"Message {number} {'is' if is_new else 'was already'} started."
         )

@@ -119,6 +119,34 @@
     const inProgress = xhr.status === 409 && xhr.getResponseHeader("Retry-After"); // an earlier attempt waits for its commit
     if (xhr.status && xhr.status < 500 && !inProgress) idempotencyKeys.delete(elt);
   });
+
+  // A double tap makes one change. A button is ignored while its change is under way, and for a moment after its
+  // success, unless something is typed meanwhile. That lasts longer if the answer leads to another page.
+  const SECOND_TAP_MS = 500;
+  const LEAVING_MS = 10000;
+  const sending = new WeakSet();
+  const ignoredUntil = new Map();
+  threefold.ignoreSecondTap = (control, isLeaving) => ignoredUntil.set(control, performance.now() + (isLeaving ? LEAVING_MS : SECOND_TAP_MS));
+  const controlOf = ({ type, submitter, target }) => (type === "submit" ? (submitter ?? target) : target.closest?.("button, a"));
+  const stopSecondTap = (event) => {
+    const control = controlOf(event);
+    if (!sending.has(control) && !(performance.now() < ignoredUntil.get(control))) return;
+    event.preventDefault();
+    event.stopImmediatePropagation();
+  };
+  for (const type of ["click", "submit"]) addEventListener(type, stopSecondTap, true);
+  for (const type of ["input", "pageshow"]) addEventListener(type, () => ignoredUntil.clear(), true);
+  document.addEventListener("htmx:beforeSend", ({ detail: { xhr, requestConfig } }) => {
+    const event = requestConfig.triggeringEvent;
+    const control = requestConfig.verb !== "get" && ["click", "submit"].includes(event?.type) && controlOf(event);
+    if (!control) return;
+    sending.add(control);
+    xhr.addEventListener("loadend", () => {
+      sending.delete(control);
+      if (xhr.status >= 200 && xhr.status < 300) threefold.ignoreSecondTap(control, /^hx-(redirect|refresh):/m.test(xhr.getAllResponseHeaders()));
+    });
+  });
+
   // An error response is shown as a message and never swapped into the page. For a form in a dialog, the message appears
   // in the form, because the dialog would cover a toast.
   document.addEventListener("htmx:beforeOnLoad", (event) => {

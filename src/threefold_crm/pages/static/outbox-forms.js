@@ -111,6 +111,7 @@
       const editedKey = form.dataset.mends;
       const result = await writeInOrder(entry);
       if (result.outcome === "done") {
+        self.threefold.ignoreSecondTap(submitter ?? form, result.responseBody.goto && !result.deferred);
         if (editedKey) await outbox.discard(editedKey); // not earlier: until then, only the outbox has the text
         handleSuccess(form, result);
       } else if (result.outcome === "refused" || result.outcome === "conflict") {
@@ -119,7 +120,10 @@
         if (alreadySent) renewIds(form);
         else if (result.outcome === "refused") form.dataset.key = crypto.randomUUID(); // another body needs another key
         if (result.outcome === "refused") self.threefold.drafts.save(form);
-      } else await saveToOutbox(form, entry, result, editedKey);
+      } else {
+        await saveToOutbox(form, entry, result, editedKey);
+        self.threefold.ignoreSecondTap(submitter ?? form);
+      }
     } catch (error) {
       showNote(form, `This could not be saved on this device: ${error.message}. Copy your text before you leave the page.`, "red");
     } finally {

@@ -1,7 +1,7 @@
 """Reads the inputs of an estimate: times, scope, the company, what was entered, and the deals and issues.
 
 `read_pools` adds up the deals and issues by customer and by product. A customer is an account, or a contact that has
-none. One statement reads everything, so its parts are consistent.
+no company. One statement reads everything, so its parts are consistent.
 """
 
 from __future__ import annotations
@@ -16,10 +16,17 @@ from uuid import UUID
 
 from threefold.kernel.errors import NotFound
 from threefold_crm.clocks import policies, sla
+from threefold_crm.model.record_types import NO_COMPANY
 from threefold_crm.readiness.damage import assumptions, entered
 from threefold_crm.readiness.damage.assumptions import HISTORY_DAYS, AssumedValue, CompanyFigures
 from threefold_crm.readiness.damage.formulas import MAX_NAMED, NONE, REST, Pool
-from threefold_crm.readiness.outreach.audience import IncidentScope, accounts_sql, scope_of
+from threefold_crm.readiness.outreach.audience import (
+    DEALS_OF_PRODUCTS,
+    IncidentScope,
+    accounts_sql,
+    contact_condition,
+    scope_of,
+)
 from threefold_crm.request_context import Connection, Row
 
 _EXACT_S: Final = 600  # a time that is still running is counted in whole minutes after this
@@ -56,20 +63,23 @@ WON_DEALS: Final = f"""
 """  # noqa: S608 - constants
 _ISSUE_COLUMNS: Final = """account_id, contact_id, product_id, created_at, first_response_due_at, first_responded_at,
     resolution_due_at, resolved_at, paused_at"""
+# Private customers share accounts, which only give them a place.
+_IS_PRIVATE: Final = f"account_id IN (SELECT id FROM crm.accounts WHERE name = '{NO_COMPANY}')"  # noqa: S608
+_CUSTOMER: Final = f"CASE WHEN account_id IS NULL OR {_IS_PRIVATE} THEN contact_id ELSE account_id END"
 # A clock stops when the issue ends or waits for the customer (clocks/case_states.py).
 _POOLS: Final = f"""
     WITH issues AS NOT MATERIALIZED (
         SELECT {_ISSUE_COLUMNS} FROM crm.queries WHERE deleted_at IS NULL AND merged_into_id IS NULL
         UNION ALL SELECT {_ISSUE_COLUMNS} FROM crm.requests WHERE deleted_at IS NULL AND merged_into_id IS NULL
     ), sources AS MATERIALIZED (
-        SELECT CASE WHEN won_on IS NULL THEN 'undated' ELSE 'won' END AS source, currency, account_id AS customer,
+        SELECT CASE WHEN won_on IS NULL THEN 'undated' ELSE 'won' END AS source, currency, {_CUSTOMER} AS customer,
             NULL::uuid AS product, count(*) AS count, sum(value_cents) AS weight
         FROM ({WON_DEALS}) d
         WHERE (won_on IS NULL OR won_on BETWEEN %(first_day)s AND %(last_day)s) AND {{deals}}
         GROUP BY 1, 2, 3
         UNION ALL
         SELECT CASE WHEN price_cents > 0 THEN 'priced' ELSE 'unpriced' END,
-            CASE WHEN price_cents > 0 THEN currency ELSE '' END, coalesce(i.account_id, i.contact_id), i.product_id,
+            CASE WHEN price_cents > 0 THEN currency ELSE '' END, {_CUSTOMER}, i.product_id,
             count(*), sum(greatest(price_cents, 1))
         FROM issues i LEFT JOIN crm.products p ON p.id = i.product_id
         WHERE i.created_at <= %(end)s AND {{product}} AND {{place}} AND (
@@ -85,18 +95,19 @@ _POOLS: Final = f"""
     ), named AS (
         SELECT *, min(rank) OVER (PARTITION BY customer) <= %(max_named)s AS named FROM ranked
     ), mentions AS (
-        SELECT account_id, product_id, count(*) AS issues, sum(count(*)) OVER (PARTITION BY account_id) AS total
-        FROM issues i
-        WHERE product_id IS NOT NULL AND account_id IS NOT NULL AND created_at <= %(start)s AND {{product}}
-        GROUP BY account_id, product_id
+        SELECT asker, product_id, count(*) AS issues, sum(count(*)) OVER (PARTITION BY asker) AS total
+        FROM (SELECT *, {_CUSTOMER} AS asker FROM issues) i
+        WHERE product_id IS NOT NULL AND created_at <= %(start)s AND {{product}}
+        GROUP BY asker, product_id
     )
-    SELECT source, currency, 'customers' AS axis, CASE WHEN named THEN customer::text ELSE %(rest)s END AS key,
+    SELECT source, currency, 'customers' AS axis,
+        CASE WHEN customer IS NULL THEN %(none)s WHEN named THEN customer::text ELSE %(rest)s END AS key,
         sum(count) AS count, sum(weight) AS weight
     FROM named GROUP BY 1, 2, 4
     UNION ALL
     SELECT source, currency, 'products', coalesce(coalesce(m.product_id, product)::text, %(none)s), 0,
         round(sum(coalesce(weight * m.issues / m.total, weight)) * 1000000)
-    FROM sources LEFT JOIN mentions m ON m.account_id = CASE WHEN source = 'won' THEN customer END GROUP BY 1, 2, 4
+    FROM sources LEFT JOIN mentions m ON m.asker = CASE WHEN source = 'won' THEN customer END GROUP BY 1, 2, 4
 """  # noqa: S608 - constants
 
 
@@ -127,8 +138,14 @@ async def read_pools(connection: Connection, window: Window, scope: IncidentScop
 def _conditions(scope: IncidentScope) -> dict[str, str]:
     """A late issue was open during the outage, so the scope's condition of an open issue applies to deals only."""
     places = IncidentScope(countries=scope.countries, cities=scope.cities)
+    private = f"d.account_id IN ({accounts_sql(places)})"
+    if scope.open_issues or scope.products:
+        people = contact_condition(IncidentScope(products=scope.products, open_issues=scope.open_issues))
+        own = "false" if scope.open_issues else f"d.id IN (SELECT id FROM ({DEALS_OF_PRODUCTS}) named)"  # noqa: S608
+        private += f" AND ({own} OR d.contact_id IN (SELECT id FROM crm.contacts c WHERE {people}))"  # noqa: S608
+    deals = f"CASE WHEN {_IS_PRIVATE} THEN {private} ELSE d.account_id IN ({accounts_sql(scope)}) END"
     return {
-        "deals": "true" if scope.is_everyone else f"d.account_id IN ({accounts_sql(scope)})",
+        "deals": "true" if scope.is_everyone else deals,
         "product": "i.product_id = ANY(%(scope_products)s::uuid[])" if scope.products else "true",
         "place": "true" if places.is_everyone else f"i.account_id IN ({accounts_sql(places)})",
     }

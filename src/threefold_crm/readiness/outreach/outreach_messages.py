@@ -13,7 +13,7 @@ from psycopg.types.json import Jsonb
 from threefold.kernel.errors import NotFound
 from threefold_crm.mail_out import attempts, mail_queue, outreach_mail, queue_overview
 from threefold_crm.model.crm_errors import Conflict
-from threefold_crm.readiness.incidents import incidents
+from threefold_crm.readiness.incidents import incident_rows, incidents
 from threefold_crm.readiness.incidents.filed_timeline import add_entry
 from threefold_crm.readiness.outreach import audience, texts
 from threefold_crm.readiness.outreach import audience as scopes
@@ -112,8 +112,13 @@ async def obstacle(connection: Connection, incident: Row, newest: Row | None) ->
     return None
 
 
-async def start(tx: Tx, incident_id: UUID, draft: OutreachDraft, scope: IncidentScope, number: int) -> bool:
-    """Start the message with this number. False: it has been started with these texts already. Raises Conflict."""
+async def start(
+    tx: Tx, incident_id: UUID, draft: OutreachDraft, scope: IncidentScope, number: int, public_text: str = ""
+) -> bool:
+    """Start the message with this number. False: it has been started with these texts already. Raises Conflict.
+
+    A ``public_text`` appears on a desk's status page, until the message is stopped.
+    """
     incident, earlier = await _lock_incident(tx, incident_id)
     stored = [asdict(each) for each in draft.texts]
     if any(each["number"] == number and each["texts"] == stored for each in earlier):
@@ -126,7 +131,11 @@ async def start(tx: Tx, incident_id: UUID, draft: OutreachDraft, scope: Incident
     if earlier:
         await _cancel_waiting(tx, earlier[0], attempts.REPLACED)
     values = {"id": tx.new_id(), "incident_id": incident_id, "number": number, "texts": Jsonb(stored)}
-    values |= {"shared": Jsonb(await shared_values(tx.connection, incident_id)), "scope": Jsonb(scope.as_record())}
+    shared = await shared_values(tx.connection, incident_id)
+    if public_text:
+        shared[_PUBLISHED] = public_text
+        await incidents.change(tx, incident_id, {"public_text": public_text})
+    values |= {"shared": Jsonb(shared), "scope": Jsonb(scope.as_record())}
     await tx.connection.execute(_INSERT, values | {"per_minute": draft.per_minute, "automatic": draft.automatic})
     whom = await scopes.describe_scope(tx.connection, scope)
     await note(tx, values, "started", f"started for {whom}, at most {draft.per_minute:,} e-mails a minute")
@@ -180,7 +189,12 @@ async def release(tx: Tx, incident_id: UUID, number: int, wave: int | None = Non
 
 
 async def stop(tx: Tx, incident_id: UUID, number: int) -> None:
+    """Cancel the e-mails that wait, and withdraw the message's text if the status page still has it."""
+    await incident_rows.lock(tx)
+    incident = await incidents.leading(tx.connection, incident_id)
     if message := await _change(tx, incident_id, number, (*UNFINISHED, "done"), "stopped"):
+        if incident["public_text"] == message["shared"].get(_PUBLISHED) and incident["state"] != "reviewed":
+            await incidents.change(tx, incident_id, {"public_text": ""})
         await _cancel_waiting(tx, message, attempts.STOPPED)
         ended = f" in group {message['wave']}" if message["wave"] else ""
         await tx.connection.execute("UPDATE crm.outreach_messages SET wave = NULL WHERE id = %s", [message["id"]])
@@ -242,6 +256,7 @@ async def _cancel_waiting(tx: Tx, message: Row, reason: str) -> None:
     tx.changed.add(RecordChange(mail_queue.LIVE_KIND, UUID(int=0)))
 
 
+_PUBLISHED: Final = "public_text"  # among the shared values of a message; no placeholder has this name
 _SHARED: Final = """
     SELECT title, CASE WHEN next_update_at > now() THEN next_update_at END AS at, zone
     FROM crm.incidents i, crm.office WHERE i.id = %s

@@ -15,8 +15,6 @@ MAX_SUBJECT: Final = 200
 MAX_BODY: Final = 10_000
 _NOT_TEXT: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff]")
 _TITLES: Final = frozenset({"dr", "prof", "mr", "mrs", "ms", "herr", "frau"})
-# A full stop after a short word or a number may end no sentence, as in "am 8. Januar bis ca. 14 Uhr".
-_AFTER_SENTENCE: Final = re.compile(r"(?:(?<=[^\W\d]{4}\. )|(?<=\}\. ))(?![{\da-z])|(?<=[!?] )|(?<=[。\n])")
 
 Script = Mapping[str, Any]
 
@@ -40,17 +38,14 @@ class Text:
         return f"{{{placeholder}}}" in self.subject + self.body
 
 
-def for_everybody(text: Text, title: str, words: CustomerWords) -> str:
-    """Turn a notice into a text for the status page. ``title`` is that of the incident.
+def for_everybody(text: Text, shared: Mapping[str, str], words: CustomerWords) -> str:
+    """Turn a whole notice into a text for the status page. ``shared`` has the values that all customers get.
 
-    The customer's name becomes a general word. A sentence with any other detail of a customer is left out, and so is
-    one with the next update, which the page shows as it is now.
+    The customer's name becomes a general word, and any other detail of a customer becomes an ellipsis.
     """
-    values = {"name": words.text("customer"), "first_name": words.text("customer"), "incident": title}
-    sentences = _AFTER_SENTENCE.split(f"{text.subject}\n\n{text.body}")
-    # A sentence that is left out keeps its line break.
-    kept = ["\n" * each.count("\n") if placeholders.unknown(each, values) else each for each in sentences]
-    return re.sub(r"\n{3,}", "\n\n", placeholders.fill("".join(kept), values)).strip()
+    values = dict.fromkeys(placeholders.PLACEHOLDERS, "…")
+    values |= dict.fromkeys(("name", "first_name"), words.text("customer"))
+    return "\n\n".join(text.filled({**values, **shared})).strip()
 
 
 def all_clear(words: CustomerWords) -> Text:
