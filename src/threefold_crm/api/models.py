@@ -142,6 +142,10 @@ def _described(field: Field) -> str:
         words.append(f"the id of a record in {field.refers}")
     if field.type is FieldType.CENTS:
         words.append("in hundredths of the currency")
+    if field.name == "currency":
+        words.append("a code of ISO 4217")
+    if field.name == "channel":
+        words.append("customers never read a note, and other channels only in their own issues")
     if field.customers_write:
         words.append("customers can set it")
     return ", ".join(words) + "."

@@ -14,7 +14,9 @@ from psycopg import sql
 from threefold_crm.model.list_query import PagePosition, cut, page_request
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import RecordType
+from threefold_crm.records import conversations
 from threefold_crm.request_context import Connection, Row
+from threefold_crm.sql.repository import PUBLIC_MESSAGE
 
 _MAX_MESSAGES: Final = 500
 
@@ -47,15 +49,17 @@ _PAGE: Final[LiteralString] = """
     "{requests}", _BRANCH.replace("{kind}", "requests")
 )
 # Messages of the customer have the direction "in": written by the customer's user, or logged by an employee.
-# Those of a person in Cc have a ``sender``.
+# Those of a person in Cc or of the case's former customer have a ``sender``.
 _CONVERSATION: Final = sql.SQL(
     "SELECT said.id, said.body, said.channel, said.direction, said.created_at, users.full_name AS who, users.role,"
     " (SELECT coalesce(nullif(m.sender, ''), 'Another person') FROM crm.incoming_mail m"
-    "  WHERE m.interaction_id = said.id AND m.contact_id <> said.contact_id LIMIT 1) AS sender"
-    " FROM crm.interactions said LEFT JOIN crm.users ON users.id = said.created_by"
-    " WHERE said.{column} = %(id)s AND said.contact_id = %(contact)s AND NOT said.internal AND said.deleted_at IS NULL"
+    "  WHERE m.interaction_id = said.id AND m.contact_id <> said.contact_id"
+    "  UNION ALL SELECT 'Another person' WHERE users.contact_id <> said.contact_id LIMIT 1) AS sender"
+    " FROM (SELECT * FROM crm.interactions WHERE {column} = %(id)s AND contact_id = %(contact)s AND deleted_at IS NULL"
+    "       AND {public}) said LEFT JOIN crm.users ON users.id = said.created_by"
     " ORDER BY said.created_at DESC, said.id DESC LIMIT %(limit)s"
 )
+_OTHER_REPORTER: Final = "SELECT FROM crm.users WHERE id = %(created_by)s AND contact_id <> %(contact_id)s"
 
 
 async def page(
@@ -77,9 +81,15 @@ async def page(
     )
 
 
+async def reporter(connection: Connection, case: Row) -> str:
+    """What the customer's page calls the author of a case's description, who can be its former customer."""
+    cursor = await connection.execute(_OTHER_REPORTER, case)
+    return "Another person" if cursor.rowcount else "You"
+
+
 async def conversation(connection: Connection, actor: Actor, kind: RecordType, id_: UUID) -> list[Row]:
     """The newest `_MAX_MESSAGES` messages of a case, oldest first."""
-    statement = _CONVERSATION.format(column=sql.Identifier(f"{kind.one}_id"))
+    statement = _CONVERSATION.format(column=sql.Identifier(f"{kind.one}_id"), public=sql.SQL(PUBLIC_MESSAGE))
     params = {"id": id_, "contact": actor.contact, "limit": _MAX_MESSAGES}
     rows = await (await connection.execute(statement, params)).fetchall()
-    return rows[::-1]
+    return await conversations.with_merged(connection, kind, id_, rows)

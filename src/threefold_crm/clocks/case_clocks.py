@@ -61,6 +61,8 @@ async def before_update(tx: Tx, kind: RecordType, changes: Mapping[str, Any], ol
     if "satisfaction" in made and made["satisfaction"] is not None:
         _check_rated(kind, old)
     await _check_people(tx, made)
+    if made.get("contact_id", old["contact_id"]) != old["contact_id"] and "account_id" not in made:
+        made["account_id"] = await _account_of(tx, made["contact_id"])
     priority = {**old, **made}["priority"]
     status = made.pop("status", old["status"])
     if status == old["status"] == "new" and made.get("assignee_id"):

@@ -34,6 +34,8 @@ _ASK_FOR_NEW_ONE: Final = "ask the person who invited you for a new one"
 _SELECT_USER: Final = (
     "SELECT id, full_name, email, role, contact_id FROM crm.users WHERE active AND deleted_at IS NULL AND "
 )
+_REINSTATE: Final = """UPDATE crm.users SET role = 'administrator', active = true
+    WHERE lower(email) = lower(%s) AND role <> 'customer' AND deleted_at IS NULL RETURNING id"""
 _STATE: Final = """CASE WHEN i.used_at IS NOT NULL THEN 'used' WHEN i.withdrawn_at IS NOT NULL THEN 'withdrawn'
     WHEN i.expires_at <= now() OR NOT u.active OR u.deleted_at IS NOT NULL OR u.role <> i.role THEN 'expired'
     ELSE 'open' END"""
@@ -188,7 +190,7 @@ async def first_administrator(database: Database, *, name: str, email: str, agai
     """Invite the first administrator, and return the token. Access to the database is the only permission needed.
 
     Raises Refused if an administrator has a device already, unless ``again``, which restores access when all
-    administrators have lost their devices.
+    administrators have lost their devices. If no administrator is left, an employee can become one.
     """
     async with database.write(SYSTEM, "first administrator") as tx:
         await tx.connection.execute("SELECT pg_advisory_xact_lock(hashtext('threefold first administrator'))")
@@ -205,6 +207,8 @@ async def first_administrator(database: Database, *, name: str, email: str, agai
                 hint="ask them for an invitation, or confirm that all administrators have lost their devices",
             )
         known = next((row["id"] for row in administrators if row["same"]), None)
+        if not administrators and (former := await (await tx.connection.execute(_REINSTATE, [email])).fetchone()):
+            known = former["id"]
         if known is None:
             await _check_unused(tx, email)
             known = (await _new_person(tx, {"full_name": name, "email": email, "role": "administrator"}))["id"]

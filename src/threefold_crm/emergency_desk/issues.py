@@ -21,6 +21,7 @@ _BATCH: Final = 200
 _COLUMNS: Final = (
     *("number", "created_at", "status", "priority", "subject", "description", "customer_id", "name", "email", "phone"),
     *("company", "do_not_contact", "assignee", "conversation", "open_tasks", "files", "other_phones", "corrections"),
+    *("no_advertising", "no_calls"),
 )
 _OF_ISSUE: Final = "id, number, created_at, updated_at, status, priority, subject, body, contact_id, assignee_id"
 _CORRECTION: Final = "Correction of the customer"  # the subject of a row without an issue
@@ -40,7 +41,8 @@ _EXPORT: Final = f"""
     SELECT i.number, date_trunc('second', i.created_at) AS created_at, i.status, i.priority,
         coalesce(i.subject, '{_CORRECTION}') AS subject, i.body AS description, k.source_id AS customer_id,
         c.full_name AS name, c.email, c.phone, c.other_phones, nullif(a.name, '{NO_COMPANY}') AS company,
-        c.do_not_contact, u.email AS assignee, i.conversation, {corrections.DESCRIPTION} AS corrections,
+        c.do_not_contact, c.no_advertising, c.no_calls, u.email AS assignee, i.conversation,
+        {corrections.DESCRIPTION} AS corrections,
         (SELECT string_agg(subject, E'\\n' ORDER BY id) FROM crm.tasks
          WHERE record_id = i.id AND done_at IS NULL AND deleted_at IS NULL) AS open_tasks,
         (SELECT string_agg(name, E'\\n' ORDER BY id) FROM crm.attachments

@@ -97,6 +97,7 @@ async def erase(tx: Tx, contact_id: UUID, reason: str, ledger: ErasureLedger, ho
     """
     permissions.check(tx.actor, permissions.Permission.ERASE)
     await tx.connection.execute(_LOCK)
+    await tx.connection.execute(_END_MERGES)
     known = await tx.connection.execute("SELECT id FROM crm.contacts WHERE id = %s FOR UPDATE", [contact_id])
     if await known.fetchone() is None:
         raise NotFound("contact not found")
@@ -129,6 +130,8 @@ async def replay(database: Database, ledger: ErasureLedger, hooks: Sequence[Hook
     for contact in missing:
         async with database.write(SYSTEM) as tx:
             await tx.connection.execute(_LOCK)
+            await tx.connection.execute(_SEPARATE, {"contact": contact, "erased": wanted})
+            await tx.connection.execute(_END_MERGES)
             erased, remaining = await _erase(tx, contact, hooks)
             await _record_erasure(tx, erased, "replayed after a recovery", remaining)
     return missing
@@ -225,6 +228,12 @@ _PERSONS: Final = """
               WHERE m.kind = 'contacts' AND m.undone_at IS NULL
     ) SELECT id FROM persons ORDER BY id <> %(contact)s, id
 """
+_END_MERGES: Final = "SELECT crm.end_merges(NULL)"  # of contacts that were restored with SQL
+# The ledger lists every contact of an erasure. One that it lacks was separated again after the recovered moment.
+_SEPARATE: Final = f"""
+    UPDATE crm.contacts SET deleted_at = NULL
+    WHERE id IN ({_PERSONS}) AND id <> ALL(%(erased)s) AND deleted_at IS NOT NULL
+"""  # noqa: S608 - constants
 _CONTACT: Final = """
     UPDATE crm.contacts SET full_name = %(name)s, email = %(email)s, phone = '', role = '', language = 'en',
         other_phones = '{}', do_not_contact = true, do_not_contact_source = 'erasure', consent_mail = false,

@@ -16,6 +16,7 @@ from typing import Final
 from threefold_crm.exchange import consent_words
 from threefold_crm.exchange.column_words import UNKNOWN, key_of, terms
 from threefold_crm.exchange.column_words import folded as folded  # noqa: PLC0414 - exported
+from threefold_crm.model import opt_outs
 
 ERROR_COLUMNS: Final = ("Import error", "Import row")  # the first columns of a file of rows that is sent back
 
@@ -224,6 +225,8 @@ def meaning(kind: str, name: str, source: str = "") -> Meaning | None:
         return None
     short = re.sub(rf"(?i)^(?:{_PREFIXES[kind]})(?: - |: ?|\.)", "", name[:200])
     bare = re.sub(r"(?:\s*[(\[][^()\[\]]*[)\]]|(?:\s+in)?[\s_]+(?:[A-Z]{3}|[€$£]))$", "", short)  # "Price (EUR)"
+    if kind == "contacts" and name in opt_outs.LABELS:  # as the CRM exports it, with any choice of columns
+        return Meaning(name)
     known = _meanings(kind)
     found = known.get(folded(name)) or known.get(folded(short))
     if found is None and (technical := re.search(r" \{(\w+)\}$", name)):  # see file_reading.workbook_rows

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -12,7 +11,6 @@ from threefold_crm.exchange import (
     column_mapping,
     deal_columns,
     file_kinds,
-    foreign_words,
     import_rules,
     ticket_columns,
     value_questions,
@@ -21,6 +19,7 @@ from threefold_crm.exchange.column_mapping import Column
 from threefold_crm.exchange.import_rules import RowError
 from threefold_crm.model.crm_errors import Invalid
 from threefold_crm.model.record_types import RECORD_TYPES, Field, RecordType
+from threefold_crm.model.written_numbers import currency_codes
 
 TICKETS: Final = "queries"
 OTHER_KIND: Final = ("refuse", "import")
@@ -76,7 +75,7 @@ def options_with_defaults(given: Mapping[str, str]) -> dict[str, str]:
 
 def _currency_code(text: str) -> str:
     code = text.strip().upper()
-    if not re.fullmatch("[A-Z]{3}", code) or foreign_words.currencies_in(f" {code}") != (code,):
+    if code not in currency_codes():
         raise Invalid("invalid options", {"currency": "must be the code of a currency, such as EUR or USD"})
     return code
 

@@ -98,6 +98,8 @@ def _validate_combinations(
         problems["contact_id"] = "is required for customers and not allowed for other roles"
     if kind.name == "interactions" and record.get("query_id") and record.get("request_id"):
         problems["request_id"] = "cannot be combined with query_id: an interaction belongs to one issue"
+    if (record.get("channel"), record.get("direction"), record.get("internal")) == ("note", "out", False):
+        clean["internal"] = True  # customers read no notes, so a note is no answer
     if kind.name == "tasks" and (record.get("record_kind") is None) != (record.get("record_id") is None):
         problems["record_id"] = "must be set together with record_kind"
     if len(record.get("country") or "") == 1 and "country" in kind_fields(kind):
@@ -180,8 +182,8 @@ def _a_text(field: Field, value: object) -> str:
         raise InvalidValue("contains an invalid Unicode character") from None
     if field.required and not value.strip():
         raise InvalidValue("is required")
-    if field.name == "currency" and len(value) != 3:
-        raise InvalidValue("must be a code of three letters, such as EUR" if value else "is required")
+    if field.name == "currency" and value.upper() not in written_numbers.currency_codes():
+        raise InvalidValue("must be the code of a currency, such as EUR" if value else "is required")
     if len(value) > field.maximum:
         raise InvalidValue(f"is longer than {field.maximum} characters")
     if value and len(value) < field.minimum:

@@ -91,6 +91,12 @@ class RecordType:
     def field(self, name: str) -> Field | None:
         return next((field for field in (*self.fields, *COMMON_FIELDS) if field.name == name), None)
 
+    def inseparable(self, name: str) -> tuple[str, ...]:
+        """A field and those that give its value a meaning, such as an amount and its currency."""
+        money = tuple(field.name for field in self.fields if field.type is FieldType.CENTS or field.name == "currency")
+        groups = (money, ("record_kind", "record_id"), ("query_id", "request_id"))
+        return next((group for group in groups if name in group), (name,))
+
 
 COMMON_FIELDS: Final = (
     Field("id", FieldType.ID, kept=True),

@@ -174,11 +174,12 @@ def _currencies(*units: str | None) -> tuple[str, ...]:
 def _meanings(unit: str) -> list[str]:
     if unit in _SIGNS:
         return _SIGNS[unit].split()
-    return [unit] if len(unit) == 3 and unit in _currency_codes() else []
+    return [unit] if len(unit) == 3 and unit in currency_codes() else []
 
 
 @cache
-def _currency_codes() -> frozenset[str]:
+def currency_codes() -> frozenset[str]:
+    """The codes of ISO 4217, also those of former currencies."""
     from babel.numbers import list_currencies  # noqa: PLC0415 - slow to import
 
     return frozenset(list_currencies())

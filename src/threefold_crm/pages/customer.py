@@ -162,6 +162,8 @@ async def case(request: Request, kind_name: str, case_id: str, ctx: CurrentConte
     _customers_only(ctx)
     async with ctx.read() as connection:
         context = await _case_context(connection, ctx, kind, id_)
+    if remaining := context["case"]["merged_into_id"]:
+        return RedirectResponse(f"/cases/{kind.name}/{remaining}", 303)
     ctx.audit_view(kind.name, id_)
     return render(request, "customer/case.html", context)
 
@@ -251,6 +253,7 @@ async def _case_context(connection: Connection, ctx: RequestContext, kind: Recor
     return {
         "kind": kind,
         "case": row,
+        "reporter": await own_cases.reporter(connection, row),
         "said": messages,
         "files": files,
         "other_files": others,

@@ -34,11 +34,9 @@ _COLUMNS: Final = (
     " version, created_at, created_by, interaction_id"
 )
 # Whether the customer of the case sees the file `a`.
-_CUSTOMER_SEES: Final = """(a.record_kind IN ('queries', 'requests') AND (a.interaction_id IS NULL OR EXISTS (
-    SELECT FROM crm.interactions i WHERE i.id = a.interaction_id AND NOT i.internal AND i.deleted_at IS NULL
-        AND a.record_id IN (i.query_id, i.request_id) AND i.contact_id = coalesce(
-            (SELECT contact_id FROM crm.queries WHERE id = i.query_id),
-            (SELECT contact_id FROM crm.requests WHERE id = i.request_id)))))"""
+_CUSTOMER_SEES: Final = f"""(a.record_kind IN ('queries', 'requests') AND (a.interaction_id IS NULL OR EXISTS (
+    SELECT FROM crm.interactions i WHERE i.id = a.interaction_id AND i.deleted_at IS NULL
+        AND a.record_id IN (i.query_id, i.request_id) AND {repository.PUBLIC_MESSAGE})))"""
 _VISIBLE_FILES: Final = (
     f"SELECT {_COLUMNS}, {_CUSTOMER_SEES} AS customer_sees FROM crm.attachments a"  # noqa: S608 - constants
     f" WHERE deleted_at IS NULL AND (NOT %(customer)s OR {_CUSTOMER_SEES})"
@@ -87,8 +85,8 @@ async def put(
 ) -> Row:
     """Attach a file to a record. Customers can attach files to their own cases only.
 
-    ``interaction``: the id of the message that the file belongs to. If that message went to another case, because this
-    one was merged, the file goes there too.
+    ``interaction``: the id of the message that the file belongs to. The file of a merged case goes to the case that
+    remains.
     """
     return await _put(tx, kind, id_, NewFile(name, media_type, data), interaction, tx.new_id())
 
@@ -100,7 +98,9 @@ async def _put(tx: Tx, kind: RecordType, id_: UUID, file: NewFile, interaction: 
             tx.connection, tx.actor, RECORD_TYPES["interactions"], interaction, deleted=False
         )
         id_ = message[f"{kind.one}_id"] or id_
-    await _check(tx.connection, tx.actor, kind, id_)
+    record = await _check(tx.connection, tx.actor, kind, id_)
+    if record.get("merged_into_id") and interaction is None:
+        return await _put(tx, kind, record["merged_into_id"], file, None, file_id)
     if problem := size_problem(len(data)):
         raise Invalid(f"the file {problem}", {"file": problem}, hint="send a smaller file, or a link to it")
     if tx.actor.is_customer:  # the lock serialises uploads, so that concurrent ones cannot exceed the limits together

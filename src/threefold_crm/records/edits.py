@@ -17,7 +17,8 @@ from psycopg.types.json import Jsonb
 
 from threefold_crm.model import opt_outs
 from threefold_crm.model.crm_errors import Conflict
-from threefold_crm.model.record_types import list_name
+from threefold_crm.model.record_types import CASES, RECORD_TYPES, list_name
+from threefold_crm.records import conversations
 from threefold_crm.request_context import Tx
 from threefold_crm.sql import locks
 from threefold_crm.sql.repository import table
@@ -79,9 +80,16 @@ async def put(
 async def undo_one(tx: Tx, edit: Edit) -> None:
     """Undo one edit. The caller has locked its records and checked that they are unchanged."""
     try:
-        await _write(tx, edit.kind, edit.ids, edit.old, is_undo=True)
+        await _set_back(tx, edit)
     except errors.UniqueViolation:
         raise Conflict("a new record has the same unique value as the restored one") from None
+
+
+async def _set_back(tx: Tx, edit: Edit) -> None:
+    await _write(tx, edit.kind, edit.ids, edit.old, is_undo=True)
+    if edit.kind in CASES and "contact_id" in edit.new:
+        for id_ in edit.ids:
+            await conversations.follow_customer(tx, RECORD_TYPES[edit.kind], id_, UUID(edit.new["contact_id"]))
 
 
 async def hold(tx: Tx, edits: Sequence[Edit]) -> None:
@@ -106,7 +114,7 @@ async def undo(tx: Tx, edits: Sequence[Edit]) -> None:
         )
     try:
         for edit in reversed(edits):
-            await _write(tx, edit.kind, edit.ids, edit.old, is_undo=True)
+            await _set_back(tx, edit)
     except errors.UniqueViolation:
         raise Conflict(
             "it cannot be undone: a new record has the same unique value as a restored one",
@@ -126,7 +134,12 @@ async def _changed_since(tx: Tx, edit: Edit) -> list[str]:
         sql.SQL(" OR ").join(sql.SQL("t.{0} IS DISTINCT FROM r.{0}").format(sql.Identifier(name)) for name in names),
     )
     rows = await (await tx.connection.execute(statement, [Jsonb(dict(edit.new)), list(edit.ids)])).fetchall()
-    return [f"{', '.join(name for name in names if row[name])} of {list_name(edit.kind)} {row['id']}" for row in rows]
+    fields = RECORD_TYPES[edit.kind].fields if edit.kind in RECORD_TYPES else ()
+    titles = {"deleted_at": "the deletion"} | {field.name: field.title for field in fields}
+    return [
+        f"{', '.join(titles.get(name, name) for name in names if row[name])} of {list_name(edit.kind)} {row['id']}"
+        for row in rows
+    ]
 
 
 async def _write(tx: Tx, kind: str, ids: Sequence[UUID], values: Mapping[str, Any], *, is_undo: bool = False) -> None:

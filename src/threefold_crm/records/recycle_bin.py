@@ -16,7 +16,7 @@ from psycopg import sql
 from threefold.kernel.errors import NotFound
 from threefold_crm.model import permissions
 from threefold_crm.model.crm_errors import Conflict, Stale
-from threefold_crm.model.record_types import RECORD_TYPES, RecordType
+from threefold_crm.model.record_types import MERGEABLE, RECORD_TYPES, RecordType
 from threefold_crm.request_context import Row, Tx
 from threefold_crm.sql import locks, repository
 
@@ -101,7 +101,7 @@ async def _mark_deleted(tx: Tx, kind: RecordType, column: str, ids: list[UUID], 
 
 
 async def restore(tx: Tx, kind: RecordType, id_: UUID, *, held: bool = False) -> Row:
-    """Restore a record and all records that were deleted with it.
+    """Restore a record and all records that were deleted with it. If a merge has dropped it, that merge is reversed.
 
     Raises Conflict if its parent is deleted, or if a new record has the same unique value. ``held``: the caller has
     locked the records that `with_deleted_dependents` returns.
@@ -135,6 +135,8 @@ async def restore(tx: Tx, kind: RecordType, id_: UUID, *, held: bool = False) ->
             restored = back if back["id"] == id_ else restored
     if restored is None:
         raise NotFound(f"the {kind.word} is not in the recycle bin")
+    if kind.name in MERGEABLE:
+        await tx.connection.execute("SELECT crm.end_merges(%s)", [id_])
     return restored
 
 

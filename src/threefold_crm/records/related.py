@@ -197,8 +197,8 @@ async def conversation(connection: Connection, kind: RecordType, id_: UUID, limi
     """The latest interactions of a case or contact, in chronological order, with the names of their authors."""
     column = {"queries": "query_id", "requests": "request_id", "contacts": "contact_id"}[kind.name]
     statement = sql.SQL(
-        "SELECT * FROM (SELECT i.id, i.channel, i.direction, i.internal, i.body, i.created_at, i.query_id,"
-        " i.request_id, i.contact_id, u.full_name AS author FROM crm.interactions i"
+        "SELECT * FROM (SELECT i.id, i.channel, i.direction, i.internal OR i.channel = 'note' AS internal, i.body,"
+        " i.created_at, i.query_id, i.request_id, i.contact_id, u.full_name AS author FROM crm.interactions i"
         " LEFT JOIN crm.users u ON u.id = i.created_by"
         " WHERE i.{} = %s AND i.deleted_at IS NULL ORDER BY i.created_at DESC, i.id DESC LIMIT %s) AS last"
         " ORDER BY created_at, id"

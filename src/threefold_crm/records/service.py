@@ -24,6 +24,7 @@ from threefold_crm.model.list_query import ListQuery, PagePosition, cut, ends
 from threefold_crm.model.permissions import Actor
 from threefold_crm.model.record_types import CASES, RECORD_TYPES, FieldType, RecordType
 from threefold_crm.notifications import events
+from threefold_crm.records import conversations
 from threefold_crm.records.recycle_bin import delete, restore
 from threefold_crm.records.text_search import Hit, search
 from threefold_crm.request_context import Connection, Row, Tx
@@ -156,6 +157,8 @@ async def change(tx: Tx, kind: RecordType, id_: UUID, changes: Mapping[str, Any]
     if changed is None:
         row = await get(tx.connection, tx.actor, kind, id_)
         raise stale(kind, row["version"], version or 0)
+    if is_case and changed["contact_id"] != row["contact_id"]:
+        await conversations.follow_customer(tx, kind, id_, row["contact_id"])
     await events.after_update(tx, kind.name, row, changed)
     return changed
 

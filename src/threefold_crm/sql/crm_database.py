@@ -120,8 +120,13 @@ def translate_error(error: psycopg.Error, *, committing: bool = False) -> Threef
     raise error
 
 
-def _not_allowed(error: psycopg.Error) -> Invalid:
+def _not_allowed(error: psycopg.Error) -> ThreefoldError:
     name = error.diag.constraint_name or error.diag.column_name or ""
+    if name == "login_off":
+        return Conflict("this customer's login is deactivated", hint="an administrator can activate it under People")
+    if name == "administrator_stays":
+        message = "you cannot remove your own administrator rights, or those of the last administrator"
+        return Conflict(message, hint="ask another administrator")
     if name == "seat_locked":
         hint = "unlock the seat on the page of an open incident"
         return Invalid("this login is a locked extra seat", {"active": f"is locked: {hint}"}, hint=hint)

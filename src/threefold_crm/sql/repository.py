@@ -44,6 +44,11 @@ CHILDREN: Final[Mapping[str, tuple[tuple[str, str], ...]]] = {
     "requests": (("interactions", "request_id"),),
     "tags": (("taggings", "tag_id"),),
 }
+# The interactions that their contact may read: the messages of its own cases, without notes. What employees log about
+# a contact belongs to no case. A note is private even if it is not marked as internal.
+PUBLIC_MESSAGE: Final = """NOT internal AND channel <> 'note' AND contact_id = coalesce(
+    (SELECT q.contact_id FROM crm.queries q WHERE q.id = query_id),
+    (SELECT s.contact_id FROM crm.requests s WHERE s.id = request_id))"""
 _SQL_OPERATORS: Final[dict[str, LiteralString]] = {
     "eq": "=",
     "ne": "IS DISTINCT FROM",
@@ -109,8 +114,8 @@ def scope(actor: Actor, kind: RecordType) -> SqlCondition:
         return SqlCondition(sql.SQL("true"), [])
     if not kind.owner or actor.contact is None:
         raise NotFound("not found")
-    not_internal = sql.SQL(" AND NOT internal" if kind.name == "interactions" else "")
-    return SqlCondition(sql.SQL("{} = %s{}").format(sql.Identifier(kind.owner), not_internal), [actor.contact])
+    public = sql.SQL(f" AND {PUBLIC_MESSAGE}" if kind.name == "interactions" else "")
+    return SqlCondition(sql.SQL("{} = %s{}").format(sql.Identifier(kind.owner), public), [actor.contact])
 
 
 def where(actor: Actor, kind: RecordType, query: ListQuery) -> SqlCondition:

@@ -122,7 +122,9 @@ async def test_customer_finds_only_its_own_records(env: Crm) -> None:
     for contact, into in ((mine, own), (other, ids)):
         query = await env.create("queries", contact_id=contact["id"], subject="findable")
         request = await env.create("requests", contact_id=contact["id"], subject="findable", kind="repair")
-        said = await env.create("interactions", contact_id=contact["id"], query_id=query["id"], body="x")
+        said = await env.create(
+            "interactions", contact_id=contact["id"], query_id=query["id"], body="x", channel="chat"
+        )
         hidden = await env.create(
             "interactions", contact_id=contact["id"], query_id=query["id"], body="x", internal=True
         )

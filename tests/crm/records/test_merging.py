@@ -159,7 +159,7 @@ async def test_undo_of_a_merge_is_refused_after_conflicting_changes(env: Crm) ->
     before = await _all_rows(env)
     with pytest.raises(Conflict) as raised:
         await _write_as(env, EMPLOYEE, merge.undo, merge_id)
-    assert f"contact_id of issues (questions) {case['id']}" in raised.value.message
+    assert f"Customer of issues (questions) {case['id']}" in raised.value.message
     assert await _all_rows(env) == before
     await env.update("queries", changed, contact_id=str(keep["id"]))
     await _write_as(env, EMPLOYEE, merge.undo, merge_id)

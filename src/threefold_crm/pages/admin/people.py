@@ -97,7 +97,6 @@ async def _person(
 
 @router.post("/admin/people/{record}")
 async def change(request: Request, ctx: CurrentContext, record: str) -> Response:
-    """Change a user. Administrators cannot remove their own role or access, so one administrator always remains."""
     require_administrator(ctx.actor)
     id_ = id_of(record)
     texts = text_fields(await form_of(request))
@@ -109,8 +108,6 @@ async def change(request: Request, ctx: CurrentContext, record: str) -> Response
         if row["role"] != "customer":
             team = texts.get("team_id")
             changes |= {"role": texts.get("role", row["role"]), "team_id": id_of(team) if team else None}
-        if id_ == ctx.actor.user and (changes.get("role") != "administrator" or not changes["active"]):
-            raise Conflict("you cannot remove your own administrator rights", hint="ask another administrator")
         await ctx.write(
             no_content(lambda tx: records.update(tx, _USERS, id_, changes, version_of(texts.get("version", ""))))
         )

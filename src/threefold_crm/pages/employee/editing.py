@@ -5,7 +5,8 @@ chooses for each field, so that no change is overwritten by accident and no type
 
 Before a form is sent, `reading` tells it how a typed date, time or number is read (typed.js).
 
-A page asks before it deletes customers who have open issues or a login. The API deletes without a question.
+A page asks before it deletes customers who have open issues or a login, and before it gives an issue to another
+customer. The API asks nothing.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ from threefold_crm.crm_services import services_of
 from threefold_crm.model import permissions
 from threefold_crm.model.crm_errors import Conflict, Invalid, InvalidValue, Stale
 from threefold_crm.model.field_validation import Writing, parse_text
-from threefold_crm.model.record_types import RECORD_TYPES, Field, FieldType, RecordType
+from threefold_crm.model.record_types import CASES, RECORD_TYPES, Field, FieldType, RecordType
 from threefold_crm.pages import record_forms
 from threefold_crm.pages.employee.record_page import record_response
 from threefold_crm.pages.formatting import instant
@@ -184,6 +185,10 @@ async def change(request: Request, ctx: CurrentContext, kind: str, record: str) 
     mine = record_forms.changed(fields, typed, was)
     try:
         values = record_forms.values_of(mine, typed)
+        if of.name in CASES and values.get("contact_id") and form.get("moves_to") != typed["contact_id"]:
+            async with ctx.read() as connection:
+                row = await records.get(connection, ctx.actor, of, id_)
+            return await _edit_form(request, ctx, of, {**row, "version": version}, typed, was, moves=True)
 
         async def work(tx: Tx) -> Reply:
             row = await records.update(tx, of, id_, values, version)
@@ -226,7 +231,7 @@ async def _show_conflict(
     return await _edit_form(request, ctx, kind, row, texts, now, conflict=conflict)
 
 
-async def _edit_form(
+async def _edit_form(  # noqa: PLR0913 - one argument for each reason to show the form again
     request: Request,
     ctx: RequestContext,
     kind: RecordType,
@@ -236,6 +241,7 @@ async def _edit_form(
     *,
     error: Invalid | Conflict | None = None,
     conflict: Mapping[str, Any] | None = None,
+    moves: bool = False,
 ) -> Response:
     async with ctx.read() as connection:
         named = await related.titles_in(connection, kind, [row])
@@ -252,8 +258,9 @@ async def _edit_form(
         "choices": chosen,
         "errors": _errors(error),
         "conflict": conflict,
+        "moves": moves,
     }
-    return render(request, "employee/edit.html", context, status=422 if error or conflict else 200)
+    return render(request, "employee/edit.html", context, status=422 if error or conflict or moves else 200)
 
 
 async def _titles_of(connection: Connection, kind: RecordType, texts: Mapping[str, str]) -> dict[str, str]:

@@ -258,7 +258,8 @@ async def restore_value(request: Request, ctx: CurrentContext, kind: str, record
     field = of.field(form.get("field", ""))
     if field is None or not _is_restorable(field) or not 0 < source < version:
         raise Invalid("this value cannot be restored", hint="choose a value in the record's history")
-    message = f"{field.title} restored."
+    is_money = "currency" in of.inseparable(field.name)
+    message = "Amount and currency restored." if is_money else f"{field.title} restored."
 
     async def work(tx: Tx) -> Reply:
         await _restore(tx, of, id_, field, source, version)
@@ -272,7 +273,6 @@ async def restore_value(request: Request, ctx: CurrentContext, kind: str, record
 
 async def _restore(tx: Tx, kind: RecordType, id_: UUID, field: Field, source: int, version: int) -> None:
     failed = f"{field.title} was not restored"
-    names = ("record_kind", "record_id") if field.name == "record_id" else (field.name,)
     row = await records.get(tx.connection, tx.actor, kind, id_, deleted=True)
     if row["deleted_at"]:
         raise Conflict(
@@ -281,7 +281,7 @@ async def _restore(tx: Tx, kind: RecordType, id_: UUID, field: Field, source: in
     try:
         earlier = await record_history.state(tx.connection, kind, id_, source)
         await tx.connection.execute("SELECT set_config('crm.reason', 'restored an earlier value', true)")
-        await records.update(tx, kind, id_, {name: earlier[name] for name in names}, version)
+        await records.update(tx, kind, id_, {name: earlier[name] for name in kind.inseparable(field.name)}, version)
     except Stale:
         raise Stale(
             f"{failed}, because the {kind.word} has changed in the meantime", hint="reload the page and try again"

@@ -14,7 +14,7 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.words import plural, sentence
-from threefold_crm.model import list_query, permissions
+from threefold_crm.model import list_query, opt_outs, permissions
 from threefold_crm.model.crm_errors import Conflict, Invalid, Stale
 from threefold_crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType
 from threefold_crm.notifications import unread
@@ -161,7 +161,8 @@ async def _context(connection: Connection, ctx: RequestContext, kind: RecordType
         "address": list_urls.address(path, kept),
         "bulk_address": list_urls.address(f"{path}/bulk", [*kept, *turned]),
         "export_address": list_urls.address(
-            f"/api/v1/exports/{kind.name}.csv", [*pairs, ("bom", "true"), *_own_columns(texts)]
+            f"/api/v1/exports/{kind.name}.csv",
+            [*pairs, ("bom", "true"), *_own_columns(texts, *filter(kind.field, opt_outs.LABELS))],
         ),
         "clear": path,
         "sort_link": lambda by: list_urls.address(path, [pair for pair in kept if pair[0] != "sort"], sort=by),
@@ -185,8 +186,12 @@ def _columns(kind: RecordType, text: str, view: Row | None) -> list[str]:
     return [kind.title, *(name for name in chosen if name != kind.title)] if chosen else list(kind.columns)
 
 
-def _own_columns(texts: dict[str, str]) -> list_urls.Pairs:
-    return [("columns", texts["columns"])] if texts.get("columns") else []
+def _own_columns(texts: dict[str, str], *always: str) -> list_urls.Pairs:
+    """The columns that the user has chosen, if any, and those that must ``always`` go with them."""
+    if not texts.get("columns"):
+        return []
+    names = [*texts["columns"].split(","), *always]
+    return [("columns", ",".join(dict.fromkeys(names)))]
 
 
 def _saved_query(row: Row) -> list_urls.Pairs:

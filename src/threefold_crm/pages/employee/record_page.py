@@ -28,7 +28,7 @@ from threefold_crm.pages.formatting import shown_fields
 from threefold_crm.pages.query_parameters import OptionalNumber
 from threefold_crm.pages.rendering import render
 from threefold_crm.pages.staff import id_of, kind_of, require_staff
-from threefold_crm.records import attachments, deleted_customers, related
+from threefold_crm.records import attachments, conversations, deleted_customers, related
 from threefold_crm.records import service as records
 from threefold_crm.request_context import Connection, CurrentContext, RequestContext, Row
 
@@ -197,6 +197,8 @@ async def _talk(connection: Connection, ctx: RequestContext, kind: RecordType, r
         context["first_message"] = await first_message(connection, ctx.actor, row)
     if kind.name in _MAX_MESSAGES:
         messages = await related.conversation(connection, kind, row["id"], _MAX_MESSAGES[kind.name])
+        if kind.name in CASES:
+            messages = await conversations.with_merged(connection, kind, row["id"], messages)
         context["talk"] = await messages_with_details(connection, ctx.actor, messages)
     return context
 

@@ -32,9 +32,7 @@
       form.querySelector("[data-role]").textContent = invitation.role;
       form.querySelector("[data-expires]").textContent = new Date(invitation.expires_at).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
       form.elements.device.value ||= self.threefold.deviceName();
-      const hasCredentials = invitation.methods?.length > 0;
-      byId("join-known").hidden = !hasCredentials;
-      byId("join-new").hidden = hasCredentials && !byId("join-anew"); // after months, a desk's password may be forgotten
+      byId("join-known").hidden = !invitation.methods?.length;
       if (!passkeys.available()) {
         form.querySelector("[data-how='passkey']").hidden = true;
         byId("join-password").open = true;
