@@ -154,6 +154,7 @@ KINDS: Final = (
     KeyKind("intake", ("{name:uuid}",), Care.JOIN | Care.UNHIDE, billed_as="deferred changes", sealed_for="intake"),
     # No recovery from two stores needs the remaining kinds, and their writers make new objects.
     KeyKind("bundles", _BUNDLES, Care.NONE, billed_as="bundles"),
+    KeyKind("single", ("{name}",), Care.NONE, billed_as="log entries", is_large=True),
     KeyKind("prune", ("{id}", "{id}.{run}-now"), Care.NONE, billed_as="retention", may_grow=True),
     KeyKind("beacons", _BEACONS, Care.NONE, billed_as="beacons", may_grow=True),
     KeyKind(

@@ -9,10 +9,11 @@ from tests.support.waiting import Polls
 from tests.system.life import checks, settings
 from tests.system.life.steps import STRAY_FILE, Step
 from tests.system.life.stores import SshServer, Store
-from tests.system.life.world import World
+from tests.system.life.world import Site, World
 
 # A store that counts has every such object in its own place. It may have the log's entries in bundles instead.
 _COPIED = ("epochs/", "wal/", "snapshots/", "packs/", "files/")
+_SINGLE_SAVES = 12  # more than the journal has room for
 
 
 def lose_store(world: World, store: Store, step: Step) -> None:
@@ -151,3 +152,27 @@ def until_bundles(world: World) -> None:
         if any(key.startswith("bundles/") and "/s" in key for key in bucket.objects()):
             return
         checks.save_rows(world, world.production, 3)
+
+
+def save_on_one_store(world: World, site: Site) -> None:
+    """Saves documents while two stores are away, and counts on the third store for all but the last of them.
+
+    Keys do not show which entry has a file. But once an entry follows a document, the previous one is stored.
+    """
+    (name,) = set(world.situation.stores) - world.situation.away
+
+    def keys(kind: str) -> set[str]:
+        return {key for key in world.stores[name].objects() if key.startswith("single/") and f".{kind}." in key}
+
+    commits = []
+    for _ in range(_SINGLE_SAVES):
+        before = keys("files")
+        commits.append(checks.save(world, site))
+        for _ in Polls("single copy of a file"):
+            if keys("files") > before:
+                break
+    [(wal_end,)] = site.application.sql("SELECT (pg_current_wal_flush_lsn() - '0/0')::int8")
+    for _ in Polls("single copy of the log"):
+        if any(int(key[-16:], 16) >= wal_end for key in keys("wal")):
+            break
+    commits[-2].point.promised = True

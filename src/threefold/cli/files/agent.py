@@ -29,7 +29,7 @@ from threefold.kernel.process.tasks import first_to_end
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, open_parts, read_membership, site_of
 from threefold.protect.files.storing.files_agent import Agent
-from threefold.protect.files.wiring.agent_wiring import agent_of, sets_of_agent
+from threefold.protect.files.wiring.agent_wiring import agent_of, keep_single_copies, sets_of_agent
 from threefold.protect.files.wiring.files_secrets import withheld
 from threefold.protect.guard.guard_wiring import start_marks
 from threefold.protect.reports.start_marks import STARTED_AFTER_S
@@ -67,7 +67,7 @@ async def run_reopening(given: FilesRunOptions, agent_of: Callable[[Components],
         try:
             async with open_parts(settings, verb=FILES, two_suffice=True) as parts:
                 agent, before = agent_of(parts), None
-                settings, before = await _until_change(agent, parts, reload), settings
+                settings, before = await _until_change(agent, parts, reload, given), settings
         except ThreefoldError as error:
             if before is None or before is settings:
                 from threefold.protect.leader.production_choice import naming_successor  # noqa: PLC0415 - saves the agent's memory
@@ -78,7 +78,7 @@ async def run_reopening(given: FilesRunOptions, agent_of: Callable[[Components],
             settings, before = before, None
 
 
-async def _until_change(agent: Agent, parts: Components, reload: SettingsReload) -> Settings:
+async def _until_change(agent: Agent, parts: Components, reload: SettingsReload, given: FilesRunOptions) -> Settings:
     """Run the agent, and return the settings for its next start."""
     joining = parts.membership.joining
     is_known = joining in {*parts.all_stores, named_stores(parts.settings).leaving}
@@ -96,7 +96,8 @@ async def _until_change(agent: Agent, parts: Components, reload: SettingsReload)
             newest = await reload.wait(newest, lambda: True, partial(with_tested_logins, parts))
 
     keys = until_newer_keys(parts.settings, parts.keyring, parts.clock)
-    await first_to_end(_work(agent, parts), keys, _members(parts), follow_settings())
+    single_copies = keep_single_copies(parts, given.standby, given.site)
+    await first_to_end(_work(agent, parts), single_copies, keys, _members(parts), follow_settings())
     return newest
 
 

@@ -39,10 +39,11 @@ from threefold.protect.files.wiring.referenced_sets import live_root_of, require
 from threefold.recover.plan.recovery_log import only_store
 from threefold.settings.sections.sections import Settings
 from threefold.storage.files import extended_attributes
-from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chosen, Why
 from threefold.storage.files.file_version import Kind, Version, is_safe, shown
 from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.files.single_files import open_with_single_copies
 from threefold.storage.quorum.log_parts import part_of, timeline_of
 
 View = tuple[dict[str, Any], list[RenderableType]]
@@ -168,7 +169,7 @@ async def _list_sets(given: FilesListOptions, at: datetime | None) -> None:
         stores = only_store(parts.stores, given.from_store)
         for name in sorted({*configured, *await stored_sets(stores)}):
             try:
-                async with open_catalogue(SetStores(stores, parts.keyring, parts.clock, name)) as catalogue:
+                async with open_with_single_copies(SetStores(stores, parts.keyring, parts.clock, name)) as catalogue:
                     sets.append(browse.summary(catalogue, at)[0])
             except (Damaged, NotFound) as error:
                 sets.append(browse.SetSummary(name, configured.get(name, ""), incomplete=error.message))
@@ -292,5 +293,5 @@ async def _catalogue(
 ) -> AsyncIterator[Catalogue]:
     stores = only_store(parts.stores, only)
     await require_set(parts, stores, name)
-    async with open_catalogue(SetStores(stores, parts.keyring, parts.clock, name, note=note)) as catalogue:
+    async with open_with_single_copies(SetStores(stores, parts.keyring, parts.clock, name, note=note)) as catalogue:
         yield catalogue

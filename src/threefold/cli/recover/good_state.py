@@ -24,10 +24,10 @@ from threefold.recover.attack.proposal import LOOK_BACK, SHOWN_BEFORE, AttackDam
 from threefold.recover.damage.file_damage import FileDamage
 from threefold.recover.damage.set_examination import SetExamination, examine_sets, has_open_notice
 from threefold.recover.plan.recovery_log import only_store
-from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.content import Outcome
 from threefold.storage.files.file_version import microseconds, time_of
 from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.files.single_files import open_with_single_copies
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ async def _damaged_sets(parts: Components, given: RecoverOptions, progress: Prog
                 set_stores = SetStores(stores, parts.keyring, parts.clock, name)
                 with suppress(Damaged, NotFound):
                     if not (given.files_later and attacked is None and await _is_large_and_quiet(set_stores)):
-                        catalogue = await stack.enter_async_context(open_catalogue(set_stores))
+                        catalogue = await stack.enter_async_context(open_with_single_copies(set_stores))
                         sets.append(SetExamination(catalogue, catalogue.moment_at(None), None, progress, accept))
             await examine_sets(sets, microseconds(attacked) if attacked else None)
         except ThreefoldError as error:

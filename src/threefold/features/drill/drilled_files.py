@@ -26,9 +26,9 @@ from threefold.protect.files.rows.referenced_set import ReferencedSet
 from threefold.protect.files.rows.references import OWNERS_SEARCH_PATH, Findings, ReferencedFolder, check_references
 from threefold.protect.files.rows.row_queries import has_tables
 from threefold.protect.files.sources.holes import FileNamer, space_of
-from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.file_version import Kind, shown
+from threefold.storage.files.single_files import open_with_single_copies
 
 RECOVERY_HINT: Final = (
     "`threefold status` shows whether the agent stores them; `threefold verify --deep` checks the stores"
@@ -46,7 +46,7 @@ async def load_of(sets: Sequence[ReferencedSet]) -> FileLoad:
     count = total = stored = files = file_bytes = 0
     for each in sets:
         try:
-            async with open_catalogue(each.stores) as catalogue:
+            async with open_with_single_copies(each.stores) as catalogue:
                 stored += sum(catalogue.objects().values())
                 chosen, namer = iter(catalogue.select(catalogue.moment_at(None))), FileNamer(each.stores.keyring)
                 while versions := [one.version for one in islice(chosen, _VERSIONS_AT_ONCE)]:
@@ -76,7 +76,7 @@ class DrilledFiles:
         name, target = f"Recovery of the set {each.name}", self.folder / each.name
         self.folder.mkdir(mode=0o700, exist_ok=True)
         try:
-            async with open_catalogue(each.stores) as catalogue:
+            async with open_with_single_copies(each.stores) as catalogue:
                 doubt, chosen = catalogue.incomplete(moment), catalogue.select(moment)
                 done = await restore_files(each.stores, catalogue, chosen, target, _Unrecorded(self.log), sync=False)
                 gaps = gap_notes(catalogue, moment)

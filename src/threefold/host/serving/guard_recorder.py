@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import aclosing, suppress
 from dataclasses import replace
 from datetime import datetime
+from functools import partial
 from typing import Final
 
 from threefold.health.alerts.notifiers import apply_settings, new_notifier
@@ -34,6 +35,7 @@ from threefold.protect.guard.guard_wiring import guard_files, knowledge_in_folde
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.process_lock import is_running
 from threefold.protect.guard.records import GuardRecords, is_stored, knowledge_of
+from threefold.protect.guard.single_store import copy_wal, while_single
 from threefold.protect.guard.watch import Order
 from threefold.protect.primary.active_site import APPLICATION_NAME
 from threefold.protect.production.life import seems_elsewhere
@@ -47,6 +49,7 @@ from threefold.protect.reports.start_failure import StartFailure
 from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.declarations import Declared
 from threefold.storage.quorum.period_keys import place_of
+from threefold.storage.stores.store import ObjectStore
 from threefold.storage.stores.time_limits import line_timeout
 
 _READ_TIMEOUT_S: Final = 3.0
@@ -96,7 +99,8 @@ class GuardRecorder:
 
     async def run(self, stop: asyncio.Event) -> None:
         """Work until ``stop`` is set. If the guard has ended during a period, say that commits wait again."""
-        tasks = [asyncio.create_task(each) for each in (self._keep_records(), self._alerts(), self._notifier.run())]
+        work = self._keep_records(), self._keep_single_copy(), self._alerts(), self._notifier.run()
+        tasks = [asyncio.create_task(each) for each in work]
         try:
             await stop.wait()
             with suppress(TimeoutError):
@@ -132,6 +136,24 @@ class GuardRecorder:
         finally:
             self._notifier.access, self._unasked = None, set()
             await cancel_and_wait(*listening)
+
+    async def _keep_single_copy(self) -> None:
+        """Give the only store that answers the WAL. This has its own clients, as those of the records are reopened."""
+        while True:
+            if self._own_periods():
+                with suppress(ThreefoldError):  # `_keep_records` logs it
+                    async with open_unchecked(self._settings) as parts:
+                        await while_single(self._own_periods, parts.all_stores, parts.clock, partial(self._copy, parts))
+            await self._clock.sleep(_INTERVALS_S[0])
+
+    def _own_periods(self) -> list[Period]:
+        """Return the unended periods, unless the primary is a copy or replaced, and so must store nothing."""
+        if self._order.is_copy or self._successor():
+            return []
+        return [period for period in self._order.periods if period.key not in self._ended]
+
+    async def _copy(self, parts: Components, period: str, store: ObjectStore) -> None:
+        await copy_wal(primary_of(self._settings, self._knowledge.dsn), parts.keyring, parts.clock, period, store)
 
     async def _listen(self, name: str, parts: Components) -> None:
         """Learn the successions that one store shows. A slow store has all the time that it needs."""

@@ -20,10 +20,11 @@ from threefold.protect.files.restoring.files_doubts import gap_notes
 from threefold.protect.files.restoring.files_restore import Existing, restore_files
 from threefold.protect.files.restoring.restore_result import PathTally, unstored_lines
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
-from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
 from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.single_files import open_with_single_copies
 from threefold.storage.stores.store import ObjectStore
 
 FILES: Final = "files"
@@ -68,7 +69,7 @@ async def export_sets(  # noqa: PLR0917 - as the other exports
         for each in sets:
             stores = SetStores({store.name: store}, keyring, clock, each.name, note=progress.note)
             try:
-                catalogues.append(await stack.enter_async_context(open_catalogue(stores)))
+                catalogues.append(await stack.enter_async_context(open_with_single_copies(stores)))
                 await _export(each, stores, catalogues[-1], moment, to, progress)
             except (Damaged, NotFound) as error:
                 each.problems.append(error.message)

@@ -53,10 +53,11 @@ from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, editing_marker, read_marker
 from threefold.recover.reuse.aside_files import aside_folder, inside, set_aside_differing
-from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment, parse_moment
 from threefold.storage.files.file_version import Kind, microseconds, time_of
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.single_files import open_with_single_copies
 from threefold.storage.stores.store import ObjectStore
 
 _EXISTS: Final = "exists"
@@ -271,7 +272,7 @@ async def recover_files(  # noqa: PLR0913 - options with defaults, given by name
             """Read a set's whole list of files from the stores, and keep it open until all sets are done."""
             progress.step("files-plan", f"{name}: reading the list of files", unit="objects")
             set_stores = SetStores(stores, keyring, clock, name, note=progress.note)
-            return await stack.enter_async_context(open_catalogue(set_stores))
+            return await stack.enter_async_context(open_with_single_copies(set_stores))
 
         recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue)
         stack.callback(recovery.later.close)

@@ -38,7 +38,7 @@ from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import MembershipChangedError
 from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
 from threefold.storage.quorum.read_procedure import read_log
-from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_histories, read_wal
+from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_histories, read_wal, with_single_copies
 from threefold.storage.quorum.segments import SegmentAt
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format
@@ -491,6 +491,7 @@ async def open_quorum_log(
     This is the usual `LogOpener`. ``part`` is the number of an earlier part; None opens the newest.
     """
     extent = await read_extent(stores, keyring, clock, note, part=part, checks_end=True, one_copy=True)
+    extent = await with_single_copies(stores, keyring, clock, extent, note)
     return opened_log(stores, keyring, clock, note, extent)
 
 

@@ -13,7 +13,7 @@ pack_writer.py puts their content into packs.
 **Restoring a file.** catalogue.py loads the newest manifest and, with journal_reader.py, the entries after it, into a
 temporary database (version_table.py). choice.py decides which version of each path belongs to a recovery's target, and
 explains why that keeps the promise. set_stores.py verifies the content, and protect/files/restoring/files_restore.py
-writes it.
+writes it. single_files.py writes and adds the changes that only one store could get.
 
 **Damage.** replacements.py finds which content has replaced which, content_reader.py reads it, and content.py decides
 whether it is ciphertext.

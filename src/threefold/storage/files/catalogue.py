@@ -111,6 +111,12 @@ class Catalogue:
         """Return the keys of lost entries and manifests, unless the agent has stored all files again since."""
         return [key for key, healed_us in self.summary.lost.items() if not healed_us]
 
+    @property
+    def newest_line(self) -> int:
+        """Return the line on which an agent has last begun a branch, or 0 if none has."""
+        newest = max(self.summary.branches.values(), key=lambda branch: branch.first_run, default=None)
+        return newest.line if newest else 0
+
     def require_stored(self) -> None:
         """Raise NotFound if no agent has ever stored the set."""
         if not self.summary.branches:
@@ -408,6 +414,32 @@ class Catalogue:
         if self._changed is not None:
             self._changed.update(bytes(key).replace(b"\0", b"/") for key, _ in split(entry.versions))
             self._changed = self._changed if len(self._changed) <= _CHANGED_MAX else None
+
+    def add_single(self, entry: JournalEntry) -> None:
+        """Add the versions of a single copy (single_files.py) that are newer than those of their paths.
+
+        Nothing is added once an agent has run for a later server. That one has stored the files that it has got.
+        """
+        line = self.newest_line
+        if any(state.line != line for state in entry.completeness):
+            return
+        newer = [record for _, record in split(entry.versions) if self._is_newest(decode(bytes(record)))]
+        self.table.add(b"".join(newer))
+        if self._chunks:
+            self.table.add_chunks(_shifted(set_objects.unpack_rows(entry.chunks), len(self.containers)))
+            self.containers += entry.containers
+        for state in entry.completeness:
+            if state.up_to >= self.summary.completeness[line].up_to:
+                self.summary.completeness[line] = state
+                self.summary.unstored[line] = entry.unstored
+
+    def _is_newest(self, version: Version) -> bool:
+        """Decide whether a version was read later than the last one that the catalogue has of its path."""
+        records = self.table.records(version.path)
+        if not records:
+            return True
+        last = decode(records[-1])
+        return (version.line, version.before, version.changed_us) > (last.line, last.before, last.changed_us)
 
 
 async def newer_manifest(stores: SetStores, than: int) -> tuple[int, SetManifest] | None:

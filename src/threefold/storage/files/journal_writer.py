@@ -100,7 +100,7 @@ class JournalWriter:
         if packer is not None:
             self.discard(packer)
         packs = min(self._packers.values(), default=self._packs)
-        key = set_keys.slot_key(self._stores.name, self.run, self.sent)
+        key = self._stores.slot_key(self.run, self.sent)
         entry = replace(entry, settled=self.settled, packs=packs)
         body = set_objects.encode_entry(entry, own_pack, key, self._stores.keyring, self._stores.nonce())
         self._open[self.sent] = asyncio.create_task(self._write(self.sent, key, body))

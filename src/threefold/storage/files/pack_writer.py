@@ -6,7 +6,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from threefold.storage.files import set_keys
 from threefold.storage.files.set_objects import ChunkRow, Container, JournalEntry, pack_rows
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.stores.copy_order import is_slow
@@ -51,7 +50,7 @@ class Packer:
     async def end_pack(self) -> None:
         """Begin the upload of the current pack, if there is one, even if it is not full. Raises Unavailable."""
         if self._builder is not None:
-            key = set_keys.pack_key(self._stores.name, self._builder.pack)
+            key = self._stores.pack_key(self._builder.pack)
             await self._uploads.put(key, self._finish(self._builder, key))
 
     async def entry(self, entry: JournalEntry) -> tuple[JournalEntry, bytes]:

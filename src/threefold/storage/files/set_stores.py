@@ -344,6 +344,14 @@ class SetStores:
 
     # --- writing ---
 
+    def slot_key(self, run: int, slot: int) -> str:
+        """Return the key under which a new entry is stored."""
+        return set_keys.slot_key(self.name, run, slot)
+
+    def pack_key(self, pack: str) -> str:
+        """Return the key under which a new pack is stored."""
+        return set_keys.pack_key(self.name, pack)
+
     def uploads(self, *, awaited: bool) -> Uploads:
         """Return a new series of uploads for packs. ``awaited`` says that commits wait for them."""
         return Uploads(self.stores, self.clock, awaited=self._third_copies if awaited else None, prompt=self.prompt)

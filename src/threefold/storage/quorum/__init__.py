@@ -28,7 +28,7 @@ receipt_gate.py holds back the store's answers until it has shown that object.
 **A recovery.** recovery_reader.py returns the extent of the log and its WAL. It finds the end of the log with
 read_procedure.py, which shares log_walk.py with the take-over: segments.py finds the newest segment, and
 walked_entries.py collects the entries after it, some of them from entry_cache.py. history_files.py decrypts
-PostgreSQL's history files.
+PostgreSQL's history files. single_copies.py and single_reader.py add the WAL that only one store could get.
 
 **Replacing a store.** membership.py has the rules, and announcements.py informs the processes that do not read the log.
 validation.py, deferred_entries.py and obsolete_keys.py decide what is copied to the new store.

@@ -7,11 +7,14 @@ the extent. The WAL is checked to be contiguous and complete up to the end of th
 from __future__ import annotations
 
 import asyncio
+from bisect import bisect_right
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import pairwise
+from operator import attrgetter
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.crypto.keys import Keyring
@@ -32,7 +35,10 @@ from threefold.storage.quorum.log_parts import part_of, timeline_of
 from threefold.storage.quorum.log_walk import LogState
 from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
 from threefold.storage.quorum.objects import Codec, ObjectKind
+from threefold.storage.quorum.period_keys import place_of
 from threefold.storage.quorum.read_procedure import read_log, read_part
+from threefold.storage.quorum.single_copies import SinglePiece, period_of
+from threefold.storage.quorum.single_reader import continuation, list_single_copies, read_piece
 from threefold.storage.quorum.slot_view import Keep, Scope
 from threefold.storage.quorum.store_status import NEW_LOG_PAGE, Format, StoreStatuses, read_store_statuses
 from threefold.storage.stores.read_turns import taking_turns
@@ -61,6 +67,7 @@ class Extent:
     notes: Sequence[str]
     system: int = 0  # the part's system identifier, where slot 0 is lost
     declared: Declared | None = field(default=None, compare=False, repr=False)  # None: not listed
+    single: Sequence[SinglePiece] = ()  # the WAL after the log's own end (`with_single_copies`)
 
     @property
     def system_identifier(self) -> int:
@@ -100,7 +107,7 @@ class Extent:
     @property
     def end(self) -> Lsn:
         """Return the LSN at the end of this part of the log, including WAL that is not known to be on two stores."""
-        return self.found.end
+        return self.single[-1].end if self.single else self.found.end
 
     @property
     def epoch(self) -> int:
@@ -191,6 +198,27 @@ async def read_extent(  # noqa: PLR0913 - options with defaults, given by name
     reader = Reader({name: stores[name] for name in members}, clock, note)
     histories = await read_histories(reader, keyring, found)
     return Extent(found_format, members, found, histories, tuple(notes), declared=declared)
+
+
+async def with_single_copies(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, extent: Extent, note: Callable[[str], None]
+) -> Extent:
+    """Extend the log by the WAL that one store has got while work went on (single_copies.py). Raises Unavailable."""
+    keys = await list_single_copies(extent.declared, extent.timeline, note) if extent.declared else {}
+    if not keys:
+        return extent
+
+    async def read_log_bytes(start: Lsn, end: Lsn) -> bytes:
+        parts = read_wal(stores, keyring, clock, extent, start=start, end=end, note=note)
+        return b"".join([data async for _, _, data in parts])
+
+    own = [key for key in keys if (place := place_of(period_of(key))) and place.system == extent.system_identifier]
+    read = partial(read_piece, Reader(stores, clock, note), keyring)
+    start = max((piece.start for piece in extent.pieces()), default=extent.end)
+    single = await continuation(own, (start, extent.end), read_log_bytes, read, note)
+    if single:
+        note(f"the last saves come from {keys[single[-1].key]} alone, the only store that answered then")
+    return replace(extent, single=single)
 
 
 def _unused_store_notes(statuses: StoreStatuses) -> list[str]:
@@ -409,6 +437,7 @@ class _LogBytes:
         """Prepare to read the WAL that ``extent`` describes, from only the stores that the extent names."""
         self._reader = Reader({name: stores[name] for name in extent.stores}, clock, note)
         self._extent = extent
+        self._keyring = keyring
         self._codec = Codec(keyring, extent.format.log)
         self._recent = effective_wal(extent.found.recent)
 
@@ -421,6 +450,8 @@ class _LogBytes:
         cuts = {start, end}
         if self._recent:
             cuts.add(self._recent[0].start)
+        if self._extent.single:
+            cuts.update([self._extent.found.end, *(piece.end for piece in self._extent.single)])
         cuts.update(Lsn(boundary) for boundary in range(start - start % size + size, end, size))
         parts = []
         for piece in self._extent.pieces():
@@ -430,6 +461,8 @@ class _LogBytes:
 
     async def read(self, part: Piece) -> bytes:
         """Return the WAL of one piece from `parts`: from the recent entries in memory, or else from its segment."""
+        if part.start >= self._extent.found.end:
+            return await self._from_single_copy(part)
         if self._recent and part.start >= self._recent[0].start:
             return _slice(self._recent, part.start, part.end)
         number = part.start // self._extent.format.segment_bytes
@@ -442,6 +475,13 @@ class _LogBytes:
                 if timeline == later[-1]:
                     raise
         raise NotFound(f"no segment contains {part.start}")
+
+    async def _from_single_copy(self, part: Piece) -> bytes:
+        """Download the single copy that has ``part``, and return that WAL from it."""
+        single = self._extent.single
+        piece = single[bisect_right(single, part.start, key=attrgetter("start")) - 1]
+        wal = await read_piece(self._reader, self._keyring, piece)
+        return wal[part.start - piece.start : part.end - piece.start]
 
     async def _from_segment(self, timeline: int, number: int, part: Piece) -> bytes:
         """Download a segment from any store that has it intact, and return the WAL of ``part`` from it."""

@@ -105,12 +105,15 @@ class Uploads:
         timeout_s: float = UPLOAD_TIMEOUT_S,
         awaited: ThirdCopies | None = None,
         prompt: Collection[str] = (),
+        copies: int = QUORUM,
     ) -> None:
         """Prepare to upload to all ``stores``, with at most ``in_memory`` objects in progress at a time.
 
         ``awaited`` is given if commits wait for the objects. It takes over the third copies that a narrow line has
         held back, which `missing` then does not cover. The copies of the ``prompt`` stores are never held back.
+        An object counts as stored once it has this many ``copies``.
         """
+        self._copies = copies
         self._awaited = awaited
         self._prompt = prompt
         self._stores = stores
@@ -153,7 +156,7 @@ class Uploads:
 
     async def settle(self) -> None:
         """Wait until all objects are on two stores. Raises Unavailable."""
-        await self._wait_until(lambda: all(len(upload.done) >= QUORUM for upload in self._open), drop=False)
+        await self._wait_until(lambda: all(len(upload.done) >= self._copies for upload in self._open), drop=False)
 
     async def finish(self, *, grace_seconds: float = _GRACE_SECONDS) -> None:
         """Wait until all objects are on two stores, and then up to ``grace_seconds`` for the third copies.
@@ -211,12 +214,12 @@ class Uploads:
 
     def _check_progress(self, upload: _Upload) -> None:
         """Note when an object is on two stores, and hand its third copy over. Raise Unavailable if it has failed."""
-        if len(upload.done) >= QUORUM and upload.stored_at is None:
+        if len(upload.done) >= self._copies and upload.stored_at is None:
             upload.stored_at = self._clock.monotonic()
-        if len(self._stores) - len(upload.failed) < QUORUM:
+        if len(self._stores) - len(upload.failed) < self._copies:
             why = "; ".join(f"{name}: {reason}" for name, reason in sorted(upload.failed.items()))
             raise Unavailable(
-                f"cannot store {upload.key} on {QUORUM} stores ({why})",
+                f"cannot store {upload.key} on {self._copies} stores ({why})",
                 hint="check the stores with `threefold check`; the next snapshot reuses the data uploaded so far",
             )
         must_follow = upload.copies.spare is not None or not upload.tasks.keys().isdisjoint(self._prompt)
@@ -267,7 +270,7 @@ class Uploads:
             upload.failed[name] = error.message
         finally:
             upload.tasks.pop(name, None)
-            if not upload.tasks and len(upload.done) >= QUORUM and upload in self._open:
+            if not upload.tasks and len(upload.done) >= self._copies and upload in self._open:
                 self._close(upload)  # frees the body, also if the writer sends nothing more for days
             self._changed.set()
 

@@ -49,6 +49,7 @@ from threefold.storage.vault.stored_copy_records import sealed_record
 from threefold.upkeep.prune.full_stores import Rooms, announce
 from threefold.upkeep.prune.mark_times import MarkTimes
 from threefold.upkeep.prune.merged_listing import union
+from threefold.upkeep.prune.outdated_singles import delete_outdated_singles
 from threefold.upkeep.prune.pinning import keep_barriers
 from threefold.upkeep.prune.pruned_sets import PrunedSet, by_set, horizon_of
 from threefold.upkeep.prune.reachability import FORK_BYTES, PruneSurvey, deletable_now, gap_ends_after
@@ -179,6 +180,8 @@ class Prune:
         if not dry_run:
             await self._remove_leftovers(marks, superseded)
             await keep_barriers(self._stores, marks, seen.survey.records)
+            listing = {name: store for name, store in self._stores.items() if name not in seen.away}
+            await delete_outdated_singles(listing, self._keyring, self._clock, self._policy)
         marks.marks = [mark for mark in marks.marks if mark not in postdated]
         active_marks = [mark for mark in marks.marks if mark not in superseded]
         due = [mark for mark in active_marks if self._times.age(mark) >= self._policy.grace]

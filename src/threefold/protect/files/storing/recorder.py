@@ -39,6 +39,7 @@ from threefold.storage.files.file_version import Kind, Version, decode, encode
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
 from threefold.storage.files.pack_writer import Packer
 from threefold.storage.files.set_objects import NEVER_SCANNED, Completeness, JournalEntry, Unstored
+from threefold.storage.files.single_files import SingleStores, begin_stream
 from threefold.storage.quorum.log_parts import line_of, timeline_of
 from threefold.storage.vault.uploads import Uploads
 
@@ -264,6 +265,8 @@ class JournalRecorder:
         ``busy`` says that there is a backlog, after which another manifest would be due. Only the upper limit of
         `JOURNAL_ENTRIES` applies then.
         """
+        if isinstance(self._set.stores, SingleStores):
+            return
         min_entries, max_entries = JOURNAL_ENTRIES
         if busy:
             due = self._entries >= max_entries
@@ -353,11 +356,17 @@ async def begin_recording(
     The set's figures in ``condition`` are set from the stored files. Raises as `begin_run` does.
     """
     catalogue = Catalogue(protected.stores, chunks=False, in_blocks=True)
+    line = line_of(primary.part, primary.timeline)
+    is_single = isinstance(protected.stores, SingleStores)
     try:
-        writer = await begin_run(catalogue, lambda _, run: _opening(protected, primary, catalogue, run))
+        if is_single:
+            writer = await begin_stream(catalogue, line)
+        else:
+            writer = await begin_run(catalogue, lambda _, run: _opening(protected, primary, catalogue, run))
         recorder = JournalRecorder(protected, primary, condition, catalogue, writer)
         try:
-            await _supersede_prune(catalogue, line_of(primary.part, primary.timeline), writer.run)
+            if not is_single:
+                await _supersede_prune(catalogue, line, writer.run)
             condition.files, condition.size, recorder.last_change_ns = await asyncio.to_thread(recorder.stored.totals)
             yield recorder
         finally:

@@ -26,6 +26,7 @@ from threefold.protect.files.storing.files_agent import Agent, Where
 from threefold.protect.files.watching.observer import ProtectedSet
 from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.files.wiring.files_secrets import KnownStoreKeys, all_excluded, withheld
+from threefold.protect.files.wiring.single_files_copy import copy_files_while_single
 from threefold.protect.guard.guard_wiring import dsn_outside_switch
 from threefold.protect.primary.active_site import RESERVE_SESSION
 from threefold.protect.sites.files_site_rule import why_idle
@@ -89,6 +90,20 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
     frugal = is_frugal(terms_of(settings), is_async=settings.system.durability == "async")
     where = partial(_unless_held, where, parts, protected)
     return Agent(sets[0].standby, protected, where, is_frugal=frugal, generation=parts.membership.generation)
+
+
+async def keep_single_copies(parts: Components, standby: str | None, site: str | None) -> None:
+    """Store the sets of this agent while only one store answers. The arguments are those of `agent_of`."""
+    settings = parts.settings
+    sets = sets_of_agent(settings, standby)
+    here = site_of(settings, site or settings.sites()[0].name)
+    roots = {files.name: Path(path_at(settings, here, files)) for files in sets}
+    stays = any(files.on_failover == "stay" for files in sets)
+
+    def build() -> list[ProtectedSet]:
+        return [_protected(parts, files, roots, store_all=False) for files in sets]
+
+    await copy_files_while_single(parts, None if stays else here.name, build)
 
 
 async def _unless_held(where: Where, parts: Components, sets: Sequence[ProtectedSet]) -> str | None:
