@@ -1,6 +1,6 @@
 """Stores a folder without the agent, to prepare a benchmark in a fraction of the time of a first copy.
 
-The journal gets what the agent's first copy gives it: entries of `WAIT_FILES` versions in tree order, with their
+The journal gets what the agent's first copy gives it: entries of `ENTRY_FILES` versions in tree order, with their
 chunks. What is left out is the agent's care for files that change meanwhile.
 """
 
@@ -17,7 +17,7 @@ from bench.rig import Rig
 from threefold.protect.components import open_parts
 from threefold.protect.files.sources.file_source import Stat
 from threefold.protect.files.sources.folder_source import FolderSource
-from threefold.protect.files.sources.path_changes import WAIT_FILES
+from threefold.protect.files.sources.path_changes import ENTRY_FILES
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.file_version import Kind, Version, encode, microseconds
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
@@ -49,7 +49,7 @@ async def _store_folder(rig: Rig, folder: FolderSource) -> None:
         seed = _Seed(folder, stores, writer, root)
         paths = ((path, stat) for path, stat in folder.walk(b"") if isinstance(stat, Stat))
         async with stores.uploads(awaited=False) as uploads:
-            while some := list(islice(paths, WAIT_FILES)):
+            while some := list(islice(paths, ENTRY_FILES)):
                 await seed.append(some, uploads)
             await uploads.finish()
         await writer.wait_for_slots(writer.sent)

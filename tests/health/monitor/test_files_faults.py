@@ -81,13 +81,6 @@ def test_an_unexpected_error_names_no_file(tmp_path: Path) -> None:
     assert "Lovelace" not in text
 
 
-async def test_a_slow_upload_gives_no_alert(world: World) -> None:
-    await _leader(world)
-    await _report(world, problems=(files_problem("open-file", "text"),))
-    assert await world.after(55) == []
-    assert await world.after(120) == ["files/media/open-file began"]
-
-
 @pytest.mark.parametrize("of_set", [{"pending_files": 1}, {"pending_files": 1, "first_copy": True}, {"starting": True}])
 async def test_a_backlog_is_a_fault_only_after_the_limit(world: World, of_set: dict[str, Any]) -> None:
     await _leader(world)

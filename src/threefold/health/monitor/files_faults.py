@@ -30,7 +30,6 @@ from threefold.recover.estimate.current_estimate import ReportedFiles, stored_fi
 
 _MAX_INTERVAL_S: Final = 20.0
 _LAGGING_INTERVAL_S: Final = 3.0
-_OPEN_S: Final = 60.0  # a slow upload also stays open for a while
 _LAG: Final = "lag"
 _ENDED: Final[dict[str, str]] = {
     _LAG: "their lag is within max_files_lag again",
@@ -72,7 +71,6 @@ class FilesFaults:
         self._max_lag_s = max_lag_s
         self._beacons = FactCache(clock)
         self._starting_since: dict[str, float] = {}
-        self._open_since: dict[str, float] = {}
         self._lagging: set[str] = set()  # the agents whose beacons may say that the line is full, or no longer is
 
     def follow(self, sets: Sequence[WantedSet]) -> None:
@@ -126,13 +124,11 @@ class FilesFaults:
                 yield FAULT.of(reason is not None, set=name, kind=str(kind))
 
     def conditions(self, commits: Commits) -> tuple[SetCondition, ...]:
-        """Judge each set, and note since when it has been starting, or has had an open file."""
+        """Judge each set, and note since when it has been starting."""
         conditions = assess_files(self.sets, self._seen(), commits, self._clock.now())
         now = self._clock.monotonic()
         starting = (each.wanted.name for each in conditions if Cause.STARTING in each.faults)
         self._starting_since = {name: self._starting_since.get(name, now) for name in starting}
-        with_open = (each.wanted.name for each in conditions if FilesProblemKind.OPEN_FILE in each.faults)
-        self._open_since = {name: self._open_since.get(name, now) for name in with_open}
         self._lagging = {each.name for each in commits.agents or () if each.lag_s}
         self._lagging |= {each.wanted.standby for each in conditions if each.backlog}
         return conditions
@@ -158,8 +154,6 @@ class FilesFaults:
         """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""
         found = {kind: condition.faults.get(kind) for kind in _ENDED} | {_LAG: self._lag(condition)}
         found[FilesProblemKind.ENCRYPTED] = condition.attack
-        if self._clock.monotonic() - self._open_since.get(condition.wanted.name, -inf) < _OPEN_S:
-            del found[FilesProblemKind.OPEN_FILE]
         if condition.status and condition.status.starting and not condition.attack:  # it may not have read its journal
             del found[FilesProblemKind.ENCRYPTED]
         complete = condition.status is not None and Cause.STARTING not in condition.faults

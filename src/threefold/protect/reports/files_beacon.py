@@ -32,7 +32,7 @@ class FilesProblemKind(StrEnum):
     MASS_CHANGE = "mass-change"  # many files were deleted or rewritten within a short time
     ENCRYPTED = "encrypted"  # files have lost their type or become random: a suspected attack
     LINK_OUT = "link-out"  # the files behind a link are not protected
-    OPEN_FILE = "open-file"  # commits do not wait for a file that stays open
+    OPEN_FILE = "open-file"  # only from an earlier release, whose alert has to end
     BUSY_FILE = "busy-file"  # commits do not wait for a large file that changes all the time
     ROWS_WITHOUT_FILES = "rows-without-files"  # rows refer to files that the stores do not have
     LOOKUP_FAILS = "lookup-fails"  # the files that rows refer to were not looked up for a day

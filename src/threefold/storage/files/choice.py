@@ -15,6 +15,10 @@ the estimated time of its change, and a recovery names it as in doubt. It still 
 otherwise, and for the end of the log. Apart from this, times only add files: those that the application deletes before
 their row, or writes after it.
 
+**Open files.** A file that is still open at a commit is stored with what it has, and the version is flagged. A recovery
+gives such a version only if it replays a commit that has counted on the open file, and the agent has not marked the
+version as partial. Otherwise the path has what it had before, which is usually nothing.
+
 **Histories.** Positions are comparable only within one history. Each line (part and timeline) on which an agent has run
 is a `Branch`. It inherits only versions of earlier runs, so what it inherits never changes. Its first scan compares the
 folder with exactly these versions, and stores the difference.
@@ -301,7 +305,7 @@ class Chooser:
         past = history[:count]
         if chosen and chosen.why is Why.APPEARED_SHORTLY_AFTER:
             return [*past, chosen.version]
-        while chosen and not past[-1].kind:
+        while chosen and past[-1] is not chosen.version:
             past.pop()
         return past
 
@@ -320,11 +324,18 @@ class Chooser:
         return self._committed_at < microseconds(moment.recovered_at) < version.changed_us
 
     def _count_happened(self, history: Sequence[Version]) -> int:
-        """Count a path's visible versions up to the last one that was made before the moment."""
+        """Count a path's visible versions up to the last one that was made before the moment, and is no mere part."""
         count = len(history)
         while count and not self._has_happened(history[count - 1]):
             count -= 1
-        return count
+        finished = count
+        while finished and history[finished - 1].is_open:
+            finished -= 1
+        if finished == count or history[count - 1].is_partial:
+            return finished
+        committed = self._moment.committed
+        is_counted = not committed or history[finished].after < committed
+        return count if is_counted else finished
 
     def _choose(
         self, history: Sequence[Version], count: int, versions: Sequence[Version], *, deleted: bool
@@ -333,13 +344,24 @@ class Chooser:
         contents = [each for each in history[:count] if each.kind]
         if contents and contents[-1] is history[count - 1]:
             return Chosen(contents[-1], self._why_current(contents))
+        if contents and not self._may_have_counted(contents[-1], history[count - 1]):
+            contents = _finished(contents)
+        later = history[count:]
+        if any(version.is_partial for version in later):
+            later = _finished(later)
         if contents and self._is_recent(history[count - 1], contents[-1]):
             return Chosen(contents[-1], Why.DELETED_SHORTLY_BEFORE)
-        if late := self._appeared(history[count:], versions):
+        if late := self._appeared(later, _finished(versions)):
             return Chosen(late, Why.APPEARED_SHORTLY_AFTER)
         if contents and deleted:
             return Chosen(contents[-1], Why.DELETED)
         return None
+
+    def _may_have_counted(self, content: Version, deletion: Version) -> bool:
+        """Decide whether the last commit may have found this content, although its file is deleted at the moment."""
+        committed = self._moment.committed
+        is_deleted_later = deletion.after >= committed or not deletion.watched
+        return content.after < committed and is_deleted_later and not content.is_partial
 
     def _has_happened(self, version: Version) -> bool:
         """Decide whether the change that a version records was made before the moment, by its position and its time."""
@@ -398,6 +420,11 @@ class Chooser:
         # Beyond the position where the line was left, too: the agent may have received more WAL than the stores.
         own = [each for each in versions if each.line == self._own_line and each.after >= self._moment.committed]
         return next((each for each in reversed(own) if each.kind and each.changed_us <= until), None)
+
+
+def _finished(versions: Iterable[Version]) -> list[Version]:
+    """Leave out the versions that were read while their file was still being written."""
+    return [version for version in versions if not version.is_open]
 
 
 def as_tree(chosen: Iterable[Chosen]) -> Iterator[Chosen]:

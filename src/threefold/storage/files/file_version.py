@@ -43,6 +43,8 @@ class Flag:
     ATTRIBUTES_OMITTED: Final = 0o020000  # the path had some, but the feature for them was held back
     OWNERS_BY_NUMBER: Final = 0o040000  # of the root: the set is a container's volume, or its settings say so
     OWNERS_BY_NAME: Final = 0o100000  # of the root: its settings say so
+    OPEN: Final = 0o100000  # of any other path: the file was still being written
+    PARTIAL: Final = 0o140000  # `OPEN`, and the file is known to have got more, which the stores lack
     ALL: Final = 0o170000
 
 
@@ -87,6 +89,16 @@ class Version(NamedTuple):
         """Return the names of the chunks of a file's content, in order. Any other kind of path has none."""
         data = self.data if self.kind is Kind.FILE else b""
         return [data[at : at + CHUNK_ID_BYTES] for at in range(0, len(data), CHUNK_ID_BYTES)]
+
+    @property
+    def is_open(self) -> bool:
+        """Return whether the file was read while it was still being written."""
+        return bool(self.path and self.flags & Flag.OPEN)
+
+    @property
+    def is_partial(self) -> bool:
+        """Return whether this is known to be only a part of the file, which no recovery gives."""
+        return self.is_open and self.flags & Flag.PARTIAL == Flag.PARTIAL
 
     @property
     def target(self) -> bytes:

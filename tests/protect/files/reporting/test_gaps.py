@@ -1,4 +1,4 @@
-"""Links out of a set, files that stay open and busy files: the agent's state and a recovery name them alike."""
+"""Links out of a set and busy files: the agent's state and a recovery name them alike."""
 
 import os
 import re
@@ -11,6 +11,7 @@ import pytest
 from tests.support.storage.files import doubts, keeping, memory_set, stored_contents, write_files
 from threefold.kernel.parsing.time_text import read_moment
 from threefold.protect.files.reporting import set_observations
+from threefold.protect.files.reporting.gaps import exclusion_of
 from threefold.protect.files.sources import folder_source
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import FolderSource
@@ -79,16 +80,10 @@ async def test_a_link_that_is_no_longer_followed_is_no_absent_volume(stores, roo
     assert (problem.kind, setting_in(problem.remedy, "follow")) == ("link-out", ["2026", "again"])
 
 
-async def test_a_side_file_of_sqlite_is_only_excluded_with_its_database(stores, root, monkeypatch):
-    monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
-    async with keeping(stores, root) as running:
-        with (root / "index.db-wal").open("wb", buffering=0) as file:
-            file.write(b"page")
-            await running.commit()
-            await running.until(lambda: running.problems, "the open file")
-            (problem,) = running.keeper.status().problems
-    assert "the database index.db needs this file" in problem.remedy
-    assert all(map(excluding(setting_in(problem.remedy, "exclude")), (b"index.db", b"index.db-wal", b"index.db-shm")))
+def test_a_side_file_of_sqlite_is_only_excluded_with_its_database():
+    patterns, condition = exclusion_of(b"index.db-wal")
+    assert "the database index.db needs this file" in condition
+    assert all(map(excluding(patterns), (b"index.db", b"index.db-wal", b"index.db-shm")))
 
 
 async def test_an_accepted_link_is_still_named_and_hides_no_other(stores, root, tmp_path):
@@ -169,24 +164,6 @@ async def test_temporary_files_are_no_mass_change_unless_many_go_together(stores
                     (root / name).unlink()
                 await running.commit()
             assert set(running.problems) == problems
-
-
-async def test_a_file_that_stays_open_is_a_problem_until_it_is_closed(stores, root, monkeypatch):
-    monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
-    monkeypatch.setattr(observer, "OPEN_S", 0)
-    async with keeping(stores, root) as running:
-        with (root / "index.db").open("wb", buffering=0) as file:
-            for half in (b"pa", b"ge"):
-                file.write(half)
-                running.keeper.received()
-            await running.until(lambda: running.keeper.status().bytes == 5, "the open file")
-            assert running.key_of("open-file") == "open:attachments/index.db"
-            assert not running.keeper.status().pending_files
-            moment = await running.commit()
-        await running.until(lambda: not running.problems, "the close")
-        await running.idle()
-    assert "index.db is written to and stays open" in (await doubts(stores, moment)).notes[0]
-    assert not (await doubts(stores)).notes
 
 
 @pytest.mark.parametrize("size", [300_000, 2**20 + 9])

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,7 +12,7 @@ import pytest
 
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.protect.files.sources.folder_source import FolderSource
-from threefold.protect.files.storing import change_intake
+from threefold.protect.files.storing import change_intake, keeper
 from threefold.protect.files.watching import observer
 from threefold.protect.files.wiring.files_secrets import all_excluded, store_keys, withheld
 from threefold.settings.sections.store_section import Store
@@ -31,13 +32,15 @@ async def test_large_special_and_open_files_are_named_until_they_are_stored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stores = memory_set()
-    monkeypatch.setattr(change_intake, "WAIT_FILE_BYTES", 10)
+    monkeypatch.setattr(change_intake, "ROUND_BYTES", 10)
+    monkeypatch.setattr(keeper, "ROUND_BYTES", 10)
     monkeypatch.setattr(observer, "_NAMED_OPEN_S", 0)
     write_files(tmp_path, {"first": b"1", "log": b""})
     os.mkfifo(tmp_path / "pipe")
-    async with keeping(stores, tmp_path) as running:
+    async with keeping(stores, tmp_path, max_wait_s=0.1) as running:
         with (tmp_path / "log").open("ab", buffering=0) as log, monkeypatch.context() as stalled:
-            stalled.setattr(change_intake.ChangeBacklog, "take", lambda *_: [])
+            stalled.setattr(keeper.Keeper, "_take_backlog", lambda _: asyncio.to_thread(list))
+            stalled.setattr(keeper.Keeper, "_store_part", lambda *_: asyncio.Event().wait())
             log.write(b"line")
             for name in ("video", "video 2"):
                 write_files(tmp_path, {name: bytes(100)})
@@ -45,7 +48,7 @@ async def test_large_special_and_open_files_are_named_until_they_are_stored(
             await compact(stores.another())
             named = await _unstored(stores)
             assert list(named) == ["video", "video 2", "log", "pipe"]
-            assert ("large" in named["video"], "still open" in named["log"]) == (True, True)
+            assert ("too slow" in named["video"], "still open" in named["log"]) == (True, True)
         (tmp_path / "pipe").unlink()
         await running.idle()
     assert await _unstored(stores) == {}

@@ -1,5 +1,6 @@
 """The agent tells encrypted files from ordinary work, and calls a move a move."""
 
+import asyncio
 import gzip
 import os
 import shutil
@@ -105,11 +106,14 @@ async def test_a_first_scan_finds_them_before_the_backlog_is_stored(stores, root
         async def _work_off_backlog(self, *_):
             """Stores nothing, like a slow line."""
 
-    monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
-    monkeypatch.setattr(change_intake, "_NEWEST", (2, 10**6))
+        async def _store_part(self, *_):
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr(change_intake, "ENTRY_FILES", 5)
+    monkeypatch.setattr("threefold.protect.files.storing.keeper.ROUND_BYTES", 0)
     for name in FILES:
         encrypt(root / name)
-    protected = ProtectedSet(stores.another(), FolderSource(root), str(root))
+    protected = ProtectedSet(stores.another(), FolderSource(root), str(root), max_wait_s=0.1)
     running = Keeping(protected, ObservedPrimary(stores.clock, 0, 1, (), 2000), WithoutBacklog)
     try:
         await running.until(lambda: "encrypted" in running.problems, "suspected attack")
@@ -192,7 +196,7 @@ async def test_files_that_were_random_before_are_only_a_mass_change(stores, tmp_
         assert "can be ransomware" in running.keeper.status().problems[0].remedy
 
 
-@pytest.mark.parametrize("first", ["neither", "deletion", "creation", "backlog"])
+@pytest.mark.parametrize("first", ["neither", "deletion", "creation", "bulk"])
 async def test_a_move_is_called_a_move(stores, root, looks, monkeypatch, first):
     async with keeping(stores, root) as running:
         if first == "creation":
@@ -202,8 +206,8 @@ async def test_a_move_is_called_a_move(stores, root, looks, monkeypatch, first):
         elif first == "neither":
             (root / "2026").rename(root / "sub")
         else:
-            if first == "backlog":
-                monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
+            if first == "bulk":
+                monkeypatch.setattr(change_intake, "ENTRY_FILES", 5)
             (root / "2026").rename(root.parent / "outside")
             await running.idle()
             (root.parent / "outside").rename(root / "sub")

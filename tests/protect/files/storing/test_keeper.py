@@ -18,8 +18,7 @@ from threefold.kernel.errors import Fenced, ThreefoldError
 from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.mounts import remote_file_system
-from threefold.protect.files.storing import batch, change_intake, keeper, recorder
-from threefold.protect.files.watching import observer
+from threefold.protect.files.storing import batch, keeper, recorder
 from threefold.protect.files.watching.observer import ObservedPrimary
 from threefold.storage.files.catalogue import open_catalogue
 from threefold.storage.files.file_version import Kind
@@ -252,45 +251,6 @@ async def test_without_watches_each_commit_waits_for_a_scan(stores, root, monkey
         write_files(root, {"a/b": b"2"})
         assert (await stored_contents(stores, await running.commit()))["a/b"] == b"2"
         assert not running.problems
-
-
-async def test_commits_do_not_wait_for_a_large_file_which_is_named_as_pending(stores, root, monkeypatch):
-    monkeypatch.setattr(change_intake, "WAIT_FILE_BYTES", 1_000_000)
-    async with keeping(stores, root) as running:
-        hold(stores, "packs")
-        write_files(root, {"video": (video := os.urandom(3_000_000)), "small": b"s"})
-        assert "video" not in await stored_contents(stores, await running.commit())
-        await running.until(lambda: running.keeper.status().pending_paths, "the start of the upload")
-        status = running.keeper.status()
-        assert (status.pending_files, status.pending_bytes, status.pending_paths) == (1, 3_000_000, ("video",))
-        write_files(root, {"video": b"short now"})  # overtakes the upload
-        await running.commit()
-        write_files(root, {"other": video})
-        release(stores)
-        await running.idle()
-    assert await stored_contents(stores) == {"first": b"1", "small": b"s", "video": b"short now", "other": video}
-
-
-async def test_a_bulk_copy_goes_to_the_backlog(stores, root, monkeypatch):
-    monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
-    monkeypatch.setattr(change_intake, "_NEWEST", (2, 1000))
-    files = {f"{n % 3}/{n}": b"%d" % n for n in range(20)}
-    write_files(root, files)
-    moment = await store_folder(stores, root)
-    assert await stored_contents(stores) == {"first": b"1", **files}
-    async with open_catalogue(stores) as catalogue:
-        assert not catalogue.incomplete(moment)
-
-
-async def test_an_open_file_counts_when_it_is_closed_and_is_stored_periodically(stores, root, monkeypatch):
-    async with keeping(stores, root) as running:
-        with (root / "log").open("wb", buffering=0) as file:
-            file.write(b"one")
-            assert "log" not in await stored_contents(stores, await running.commit())
-            monkeypatch.setattr(observer, "OPEN_S", 0)
-            await running.until(lambda: running.keeper.status().files == 2, "the open file")
-            file.write(b"two")
-        assert (await stored_contents(stores, await running.commit()))["log"] == b"onetwo"
 
 
 async def test_a_file_that_was_read_before_its_first_write_is_complete_at_its_own_commit(stores, root):

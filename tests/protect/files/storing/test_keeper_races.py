@@ -64,9 +64,16 @@ async def test_a_folder_comes_back_within_a_round(stores, root, tmp_path):
 
 
 async def test_a_folder_comes_back_while_the_backlog_has_its_deletion(stores, root, tmp_path, monkeypatch):
+    def to_backlog(intake, noticed, _):
+        intake.backlog.add(intake.changes(noticed))
+        return []
+
     async def come_back():
+        monkeypatch.setattr(change_intake.Intake, "divide", divide)
         (tmp_path / "away").rename(root / "folder")
         await running.commit()
+
+    divide = change_intake.Intake.divide
 
     async def take():
         del running.keeper._take_backlog
@@ -74,7 +81,7 @@ async def test_a_folder_comes_back_while_the_backlog_has_its_deletion(stores, ro
         return await running.keeper._take_backlog()
 
     async with keeping(stores, root) as running:
-        monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
+        monkeypatch.setattr(change_intake.Intake, "divide", to_backlog)
         running.keeper._take_backlog = take
         (root / "folder").rename(tmp_path / "away")
         await running.idle()

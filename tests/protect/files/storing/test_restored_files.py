@@ -33,7 +33,7 @@ async def recovered(tmp_path, monkeypatch):
     write_files(tmp_path / "old", FILES)
     moment = await store_folder(stores, tmp_path / "old")
     shutil.copytree(tmp_path / "old", root)
-    monkeypatch.setattr(change_intake, "WAIT_FILES", 5)
+    monkeypatch.setattr(change_intake, "ENTRY_FILES", 5)
     monkeypatch.setattr(change_intake, "_NEWEST", (2, 10**6))
     recovery = RecoveryRecord("server", 2, stores.clock.now(), moment)
     primary = ObservedPrimary(stores.clock, 0, 2, ((1, moment.end),), moment.end + 50, 0, (recovery,))

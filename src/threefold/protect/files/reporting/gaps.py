@@ -44,7 +44,6 @@ _PROBLEMS: Final = {
     NoticeKind.MASS_CHANGE: FilesProblemKind.MASS_CHANGE,
     NoticeKind.ENCRYPTED: FilesProblemKind.ENCRYPTED,
     NoticeKind.LINK: FilesProblemKind.LINK_OUT,
-    NoticeKind.OPEN: FilesProblemKind.OPEN_FILE,
     NoticeKind.BUSY: FilesProblemKind.BUSY_FILE,
     NoticeKind.UNWATCHED: FilesProblemKind.TOO_FEW_WATCHES,
 }
@@ -83,8 +82,8 @@ class MassChange(NamedTuple):
 class ObservedSet:
     """The facts about a set from which its gaps are derived.
 
-    ``links`` has the links out of the set with their targets, and ``still_open`` the open files with the time of their
-    first write. ``deferred`` has the busy files that commits do not wait for (set_observations.py).
+    ``links`` has the links out of the set with their targets. ``deferred`` has the busy files that commits do not wait
+    for (set_observations.py).
     """
 
     volumes: tuple[Volume, ...] = ()
@@ -92,7 +91,6 @@ class ObservedSet:
     mass_change: MassChange | None = None
     encrypted: MassChange | None = None
     links: Mapping[bytes, bytes] = field(default_factory=dict)
-    still_open: Mapping[bytes, int] = field(default_factory=dict)
     deferred: frozenset[bytes] = frozenset()
     is_scanned: bool = False
     more_watches: str = ""  # how to get them, if commits do not wait for the folders that have none
@@ -251,7 +249,6 @@ class GapBook:
         names = (shown(path) for path, _ in links if not self._is_accepted(self._key(NoticeKind.LINK, path)))
         to_follow = ", ".join(map(quoted, islice(names, _MAX_NOTICES)))
         yield from (self._link(path, target, to_follow) for path, target in links)
-        yield from (self._open(*each) for each in sorted(observed.still_open.items()))
         yield from map(self._busy, sorted(observed.deferred))
         if observed.more_watches:
             text = (
@@ -334,13 +331,6 @@ class GapBook:
         text = f"the link {name} leads out of the set, to {shown(target)}, which is not protected"
         hint = f"to protect it, add follow = [{to_follow}] to the set in [[files]]; or {accept_hint(key)}"
         return ProtectionGap(NoticeKind.LINK, name, text, hint, key)
-
-    def _open(self, path: bytes, since_us: int) -> ProtectionGap:
-        """Describe the gap of a file that has been written to since ``since_us``, and stays open."""
-        key, name = self._key(NoticeKind.OPEN, path), shown(path)
-        text = f"{name or self._location} is written to and stays open, so saves do not wait for it"
-        hint = f"{_exclude_hint(path)}; or " if path else ""
-        return ProtectionGap(NoticeKind.OPEN, name, text, hint + accept_hint(key), key, since_us)
 
     def _busy(self, path: bytes) -> ProtectionGap:
         """Describe the gap of a large file that changes all the time, and that commits do not wait for."""

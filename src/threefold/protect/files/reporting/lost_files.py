@@ -55,8 +55,8 @@ class LostFiles:
         elif version.kind is not Kind.FILE:
             self._add_deleted(version, previous, now_us)
         elif version.data != previous.data and len(self._rewritten) < _MAX_COUNTED:
-            was_read_before_its_first_write = self._is_new(previous, now_us) and not previous.size
-            if not was_read_before_its_first_write:
+            was_unfinished = previous.is_open or (self._is_new(previous, now_us) and not previous.size)
+            if not was_unfinished:
                 self._note_loss(version, now_us)
                 self._rewritten.add(version.path)
 
@@ -97,7 +97,7 @@ class LostFiles:
             self._rewritten.discard(version.path)
 
     def _is_new(self, previous: Version, now_us: int) -> bool:
-        is_recent = previous.watched and now_us - previous.changed_us < _WINDOW_US
+        is_recent = (previous.watched or previous.is_open) and now_us - previous.changed_us < _WINDOW_US
         return is_recent and previous.path not in self._rewritten
 
     def _note_loss(self, version: Version, now_us: int) -> None:

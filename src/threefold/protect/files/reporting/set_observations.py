@@ -2,7 +2,7 @@
 
 `BusyFiles` recognises the files that change all the time, such as logs and caches. Each change makes the agent read the
 whole file, and the next commit waits for that. So a large *log*, a file to which a few lines are appended again and
-again, is *deferred*: it is stored in the background, like a file that stays open.
+again, is *deferred*: it is stored in the background.
 
 Commits keep waiting for every other busy file. A small one costs little. One that is rewritten or replaced may be a
 cache, but the agent cannot tell that from a document that is saved often, whose commit needs it. So the
@@ -57,6 +57,7 @@ class BusyFiles:
         self.deferred: set[bytes] = set()
         self.awaited: dict[bytes, int] = {}
         self._counts: dict[bytes, _Count] = {}
+        self._uploads: dict[bytes, int] = {}  # the new files that were never closed, each with its first time
 
     def __contains__(self, path: bytes) -> bool:
         """Return whether the file at ``path`` counts as busy, whether or not commits wait for it."""
@@ -66,14 +67,19 @@ class BusyFiles:
         """Count a newly stored version as a change of its file, to find out whether the file is busy.
 
         ``appended`` says that the version begins with the whole content of the previous one. A file that is gone, or
-        was deferred and is now rewritten, stops being busy. A set that is one file is never busy.
+        was deferred and is now rewritten, stops being busy. A set that is one file is never busy. A new file that
+        stays open counts as an upload for `_QUIET_US`.
         """
         path = version.path
-        if not path or previous is None:
+        if not version.is_open:
+            self._uploads.pop(path, None)
+        elif previous is None:
+            self._uploads[path] = now_us
+        if not path or previous is None or now_us - self._uploads.get(path, 0) < _QUIET_US:
             return
         is_like_log = appended and version.inode == previous.inode
         if version.kind is not Kind.FILE or (path in self.deferred and not is_like_log):
-            self._forget(path)
+            self.forget(path)
         elif path in self.deferred:
             self._counts[path] = self._counts[path]._replace(last_us=now_us)
         elif version.watched and version.data != previous.data:
@@ -90,7 +96,7 @@ class BusyFiles:
         """Forget the files that have stopped changing."""
         for path, count in list(self._counts.items()):
             if now_us - count.last_us > (_QUIET_US if path in self else _PAUSE_US):
-                self._forget(path)
+                self.forget(path)
 
     def _count(self, path: bytes, size: int, now_us: int, *, is_like_log: bool) -> None:
         """Count one more change of a file, and mark the file as busy once it reaches a limit.
@@ -110,7 +116,7 @@ class BusyFiles:
         elif changes >= _NAMED_CHANGES or (changes >= _NAMED_LARGE_CHANGES and changes * size >= _NAMED_READ_BYTES):
             self.awaited[path] = size
 
-    def _forget(self, path: bytes) -> None:
+    def forget(self, path: bytes) -> None:
         """Stop treating a file as busy, and drop the count of its changes."""
         self._counts.pop(path, None)
         self.deferred.discard(path)
@@ -131,6 +137,7 @@ class SetObservations:
         self.encryption = EncryptionDetector()
         self.is_empty_bucket = False
         self.failure: Finding | None = None
+        self.partial: set[bytes] = set()  # the files of which the stores have only a part
         self.unreadable: dict[bytes, tuple[PathChange, str]] = {}
         self._location = location
 
@@ -160,6 +167,9 @@ class SetObservations:
         ``appended`` is as in `BusyFiles.stored`.
         """
         self.busy.stored(version, previous, now_us, appended=appended)
+        self.partial.discard(version.path)
+        if version.is_partial:
+            self.partial.add(version.path)
         if version.kind is Kind.FILE:
             self.files += 1
             self.size += version.size

@@ -12,10 +12,7 @@ from threefold.protect.files.sources.file_source import Stat
 from threefold.storage.files.file_version import shown
 from threefold.storage.files.set_objects import Unstored
 
-# Commits wait for this much at a time. What is above it goes to the backlog.
-WAIT_FILE_BYTES: Final = 64_000_000
-WAIT_BYTES: Final = 128_000_000
-WAIT_FILES: Final = 5000
+ENTRY_FILES: Final = 5000  # changes in one entry of the journal
 UNREADABLE_MAX: Final = 10_000  # paths that are remembered; the hourly scan finds the others
 _NOTICED_MAX: Final = 50_000  # noticed paths; for more, one scan of the whole set needs less memory
 
@@ -23,8 +20,9 @@ MAX_NAMED: Final = 20  # pending paths, and as many others; the limit is low bec
 SPECIAL: Final = "a socket, a pipe or a device"
 WITHHELD: Final = "it has Threefold's own secrets"
 HAS_KEY: Final = "it contains the secret key of store"
-_WAITING: Final = "saves did not wait for it, because it is large or one of many"
-_OPEN: Final = "it was still open; an earlier state may be stored"
+PARTIAL: Final = "only a part of it had reached the stores"
+_WAITING: Final = "saves did not wait for it: the line was too slow, or it belongs to a first copy"
+_OPEN: Final = "it was still open, and can lack what was written after the last save"
 
 
 class Stamp(NamedTuple):
@@ -60,11 +58,12 @@ class PathChange(NamedTuple):
     stamp: Stamp
     size: int
     ctime_ns: int = 0
+    mtime_ns: int = 0  # a queue does not keep it
 
     @classmethod
     def of(cls, path: bytes, stamp: Stamp, found: Stat | None) -> PathChange:
         """Create the change for a path from its status, which is None if the path seems to be deleted."""
-        return cls(path, stamp, found.size, found.ctime_ns) if found else cls(path, stamp, -1)
+        return cls(path, stamp, found.size, found.ctime_ns, found.mtime_ns) if found else cls(path, stamp, -1)
 
 
 class Noticed:
@@ -140,6 +139,7 @@ def unstored_paths(
     *,
     unreadable: Mapping[bytes, str],
     waiting: Iterable[bytes],
+    partial: Iterable[bytes],
     still_open: Iterable[bytes],
     left_out: Mapping[bytes, str],
 ) -> tuple[Unstored, ...]:
@@ -149,7 +149,8 @@ def unstored_paths(
     ``location`` is the name that the set's root gets.
     """
     pending = [*sorted(unreadable.items()), *((path, _WAITING) for path in sorted(waiting))]
-    others = [*((path, _OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
+    others = [(path, PARTIAL) for path in sorted(partial)]
+    others += [*((path, _OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
     named: dict[bytes, Unstored] = {}
     for paths in (pending, others):
         for path, reason in paths[:MAX_NAMED]:

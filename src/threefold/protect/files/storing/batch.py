@@ -99,7 +99,7 @@ class Batch:
     ``reads`` has the new versions, and ``examined`` every path that was read without an error, changed or not. The
     recorder notes what happens elsewhere while the batch is open. ``replaced`` and ``released`` have the paths and the
     chunks that other entries have changed. ``compared`` has the trees that a round has compared with the stored files,
-    without knowing these reads.
+    without knowing these reads. ``has_more`` says whether a file that was read while it was open is known to have more.
     """
 
     reading: ReadContext
@@ -115,6 +115,8 @@ class Batch:
     deleted_since: list[PathChange] = field(default_factory=list)  # read, and gone when they were read again
     cancelled: bool = False
     has_attributes: bool = False  # a file with extended attributes was found
+    read_bytes: int = 0
+    has_more: Callable[[bytes], bool] = lambda _: False
     _packed: set[bytes] = field(default_factory=set)
     _folder_times: dict[bytes, tuple[int, int]] = field(default_factory=dict)
 
@@ -140,11 +142,34 @@ class Batch:
             except OSError as error:
                 self.unreadable.append((change, error))
 
+    def mark(self, paths: Iterable[bytes], flag: int) -> None:
+        """Add `Flag.OPEN` or `Flag.PARTIAL` to the new versions of these files. A set that is one file has neither."""
+        for path in paths:
+            read = self.reads.get(path)
+            if path and read and read.version.kind is Kind.FILE:
+                self.reads[path] = read._replace(version=read.version._replace(flags=read.version.flags | flag))
+
+    def withhold(self, change: PathChange, *, min_growth: int) -> None:
+        """Repeat a file's stored version as partial, if it was read while the file was open, and lacks this change.
+
+        The file must have grown by ``min_growth`` bytes: the earlier state of a database is no part of the later one.
+        """
+        stored = self.reading.stored.current(change.path)
+        if stored is None or not stored.is_open or stored.is_partial or not self.reading.stored.is_trusted(stored):
+            return
+        is_outdated = stored.size < change.size or stored.ctime_ns < change.ctime_ns
+        if is_outdated and change.size - stored.size >= min_growth:
+            self.reads[change.path] = PathRead(change, stored, stored, frozenset(stored.chunks))
+            self.mark([change.path], Flag.PARTIAL)
+
     def drop_overtaken(self) -> list[PathChange]:
         """Remove the reads that another entry or a scan has overtaken, and return their changes to be read again."""
         stale = [each.change for each in self.reads.values() if self._is_overtaken(each)]
         for change in stale:
             del self.reads[change.path]
+        self.mark(
+            [path for path, read in self.reads.items() if read.version.is_open and self.has_more(path)], Flag.PARTIAL
+        )
         return stale
 
     def within(self, trees: Container[bytes]) -> list[PathChange]:
@@ -164,8 +189,13 @@ class Batch:
         a stored version in a tree that a round has compared since.
         """
         path = read.change.path
-        if path in self.replaced or not self.released.isdisjoint(read.reused):
+        if not self.released.isdisjoint(read.reused):
             return True
+        if path in self.replaced:
+            stored = self.reading.stored.current(path)
+            is_only_withheld = stored and stored.is_partial and read.previous and stored.data == read.previous.data
+            if not is_only_withheld:
+                return True
         return bool(self.compared) and read.previous is not None and is_within(path, self.compared)
 
     def _gone(self, change: PathChange, previous: Version | None) -> None:
@@ -201,6 +231,7 @@ class Batch:
                     appended = self._is_content_of(previous, data, chunk[: previous.size - size])
                 data += self._name(chunk, own, reused)
                 size += len(chunk)
+                self.read_bytes += len(chunk)
                 if self.cancelled:
                     return
                 if self.packer.full:
@@ -249,7 +280,7 @@ class Batch:
         flags = stat.mode & Flag.ALL
         mode = stat.mode & ~Flag.ALL
         packed = opened.attributes
-        if previous and not flags & Flag.OWNERS_BY_NAME:  # a volume stays one while its container is stopped
+        if previous and not path and not flags & Flag.OWNERS_BY_NAME:  # a volume stays one while its container is down
             flags |= previous.flags & Flag.OWNERS_BY_NUMBER
         if packed and stat.kind is Kind.FILE and not self.reading.stored.takes_attributes:
             mode = extended_attributes.mode_without_acl(

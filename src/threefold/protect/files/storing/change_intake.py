@@ -1,6 +1,7 @@
 """Compares what was noticed with what is stored, and divides the changes between the commit path and the backlog.
 
-The backlog has the changes that commits do not wait for. It is a temporary file: a first copy can have millions.
+Commits wait for all new content. If it is too much for one small entry, it goes to the *bulk* (bulk_upload.py). The
+backlog has the changes that commits do not wait for. Both are temporary files: a first copy can have millions.
 
 After a recovery, every file has another inode, so the first scan finds them all changed. Those that seem to be as they
 were restored go to a queue of their own. They are read in the background too, but do not count as pending, because the
@@ -18,15 +19,7 @@ from typing import Any, Final
 
 from threefold.protect.files.sources.file_source import FileSource, Stat
 from threefold.protect.files.sources.folder_source import FolderSource
-from threefold.protect.files.sources.path_changes import (
-    UNREADABLE_MAX,
-    WAIT_BYTES,
-    WAIT_FILE_BYTES,
-    WAIT_FILES,
-    Noticed,
-    PathChange,
-    Stamp,
-)
+from threefold.protect.files.sources.path_changes import ENTRY_FILES, UNREADABLE_MAX, Noticed, PathChange, Stamp
 from threefold.protect.files.sources.plain_files import Found
 from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.stored import StoredFiles
@@ -39,22 +32,30 @@ _SCHEMA: Final = """
 CREATE TABLE changes (gone, path BLOB, after, at, watched, since, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
 """
 
-_NEWEST: Final = (1000, 32_000_000)  # of too many changes, commits wait for this many of the newest files and bytes
+ROUND_BYTES: Final = 2 * 2**20  # so much travels inside one entry
+_NEWEST: Final = (1000, 32_000_000)  # of a first copy, commits wait for this many of the newest files and bytes
 
 
 class ChangeBacklog(Scratch):
-    """A queue of the changes that are stored in the background. Thread-safe.
+    """A queue of changes that are stored in several entries. Thread-safe.
 
     ``files`` and ``size`` count them, and ``earliest`` is their earliest stamp since the backlog was last empty. All
     three include the changes that were taken and are not `done`.
     """
 
-    def __init__(self) -> None:
-        """Create an empty queue of changes in a temporary SQLite database."""
-        super().__init__(_SCHEMA)
+    def __init__(self, *, smallest_first: bool = False) -> None:
+        """Create an empty queue of changes in a temporary SQLite database. Its order is by path, or else by size."""
+        super().__init__(_SCHEMA + ("CREATE INDEX sizes ON changes (gone, size);" if smallest_first else ""))
+        self._order = "size" if smallest_first else "path"
+        self._taken: set[bytes] = set()
         self.files = self.size = 0
         self.earliest: Stamp | None = None
         self._counting = threading.RLock()
+
+    def __contains__(self, path: bytes) -> bool:
+        """Return whether the file at this path waits in the queue, or was taken and is not `done`."""
+        with self._counting:
+            return path in self._taken or bool(self.query("SELECT 1 FROM changes WHERE gone = 0 AND path = ?", path))
 
     def add(self, changes: Iterable[PathChange]) -> None:
         """Add changes to the backlog. A path that is there already keeps its stamp."""
@@ -92,7 +93,7 @@ class ChangeBacklog(Scratch):
         They still count as pending until `done` is called with them.
         """
         with self._counting:
-            rows = self.query("SELECT * FROM changes LIMIT ?", files)
+            rows = self.query(f"SELECT * FROM changes ORDER BY gone, {self._order} LIMIT ?", files)  # noqa: S608
             return self._remove(_up_to(rows, size) or rows[:1])
 
     def take_newest(self, files: int, size: int) -> list[PathChange]:
@@ -109,6 +110,7 @@ class ChangeBacklog(Scratch):
     def done(self, changes: Sequence[PathChange]) -> None:
         """Stop counting changes that were taken as pending, because they are stored or a round has them."""
         with self._counting:
+            self._taken.difference_update(change.path for change in changes)
             self.files -= len(changes)
             self.size -= sum(max(each.size, 0) for each in changes)
             self.earliest = self.earliest if self.files else None
@@ -116,6 +118,7 @@ class ChangeBacklog(Scratch):
     def _remove(self, rows: Sequence[Any]) -> list[PathChange]:
         """Delete these rows from the backlog's table, and return them as changes."""
         self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])
+        self._taken.update(row[1] for row in rows)
         return list(map(_change_in, rows))
 
 
@@ -138,7 +141,8 @@ class Intake:
 
     A scanned file whose ctime is ``doubt_ns`` or later counts as changed. ``absence`` is None for a bucket. Setting
     ``cancelled`` ends a walk in another thread. The comparison leaves its other findings in ``unreadable`` and in
-    ``is_empty_bucket``, which is None unless a whole bucket was scanned.
+    ``is_empty_bucket``, which is None unless a whole bucket was scanned. ``continued`` has the changes for the bulk or
+    the backlog whose stored version was read while the file was open.
     """
 
     source: FileSource
@@ -151,28 +155,66 @@ class Intake:
     is_empty_bucket: bool | None = None
     cancelled: bool = False
     is_awaited: bool = False  # commits wait for this comparison, so a large scan may use all cores
+    old_before_ns: int = 0  # the ctime before which a scan of the whole set finds a first copy
+    has_limit: bool = False  # `max_wait` is set, so commits wait for no file that the backlog has already
     has_found_restored: bool = False
+    continued: list[PathChange] = field(default_factory=list)
 
-    def waited_for(self, noticed: Noticed) -> list[PathChange]:
-        """Return the changes that commits wait for, deletions last, and add the others to the backlog.
-
-        A file above `WAIT_FILE_BYTES` always goes to the backlog. If the changes together exceed `WAIT_FILES` or
-        `WAIT_BYTES`, all go there, and only the newest files come back as the result.
-        """
+    def divide(self, noticed: Noticed, bulk: ChangeBacklog) -> list[PathChange]:
+        """Return the changes for the round's own entry, deletions last, and queue them instead if they are too many."""
         changes = self.changes(noticed)
         found: dict[bytes, PathChange] = {}
         size = 0
         for change in changes:
-            if change.size > WAIT_FILE_BYTES:
-                self.backlog.add([change])
-            elif change.path not in found:
+            if change.path not in found:
                 found[change.path] = change
                 size += max(change.size, 0)  # a deletion has a negative size
-                if len(found) > WAIT_FILES or size > WAIT_BYTES:
-                    # One large upload would stop all commits. `changes` still has those that the loop has not seen.
-                    self.backlog.add(chain(found.values(), changes))
-                    return [*self._newest_restored(), *self.backlog.take_newest(*_NEWEST)]
+            if len(found) > ENTRY_FILES or size > ROUND_BYTES:
+                # `changes` still has those that the loop has not seen.
+                newest = self._queue(chain(found.values(), changes), noticed, bulk)
+                return [*self._newest_restored(), *newest]
         return sorted([*self._newest_restored(), *found.values()], key=lambda change: change.size < 0)
+
+    def _queue(self, changes: Iterator[PathChange], noticed: Noticed, bulk: ChangeBacklog) -> list[PathChange]:
+        """Add changes to the bulk or to the backlog. Only a scanned set has no bulk, and gets its newest ones back.
+
+        Deletions and folders have no ctime, and follow the files into the backlog. So a moved file needs no upload.
+        """
+        has_exempt = False
+        while some := list(islice(changes, _ADDED_AT_ONCE)):
+            awaited = []
+            others = []
+            for change in some:
+                is_exempt = self._is_exempt(change, noticed) if change.ctime_ns else has_exempt
+                has_exempt |= is_exempt
+                if is_exempt or not self.is_awaited or (self.has_limit and change.path in self.backlog):
+                    others.append(change)
+                else:
+                    awaited.append(change)
+            self.backlog.add(others)
+            bulk.add(awaited)
+        if not self.is_awaited:
+            return self.backlog.take_newest(*_NEWEST)
+        if has_exempt:
+            bulk.add(self.backlog.take_newest(*_NEWEST))
+        return []
+
+    def _is_exempt(self, change: PathChange, noticed: Noticed) -> bool:
+        """Decide whether a file is no new content of the application, so that commits need not wait for it.
+
+        It belongs to a first copy, or is one of many that have kept their size and mtime, as after ``chown -R``.
+        """
+        is_whole_scan = b"" in noticed.trees
+        if is_whole_scan and change.ctime_ns < self.old_before_ns:
+            return True
+        stored = self.stored.current(change.path)
+        if stored is None:
+            return False
+        if stored.is_open:
+            self.continued.append(change)
+            return False
+        is_one_of_many = is_whole_scan or len(noticed.paths) > _NEWEST[0]
+        return is_one_of_many and (stored.size, stored.mtime_ns) == (change.size, change.mtime_ns)
 
     def _newest_restored(self) -> list[PathChange]:
         """Take the restored files that commits wait for, if this comparison has found any."""

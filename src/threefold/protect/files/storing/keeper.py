@@ -9,8 +9,12 @@ closed, and its row's commit ends at 900. When the WAL up to 900 has arrived, th
 earlier, so 900 is confirmed only after the file's entry. storage/files/choice.py has the whole argument. What happened
 before the run has no event, so nothing is confirmed before the first scan of the whole set.
 
-Two other tasks read and upload files without making confirmations wait. One stores the backlog (change_intake.py), and
-one the *deferred* files, which stay open or are busy (set_observations.py).
+A round with large or many files stores them in several entries, as long as `max_wait` allows (bulk_upload.py). A file
+that is still open is stored with what it has. Its version is flagged, and is marked as partial as soon as the stores
+are known to lack its rest.
+
+Two other tasks read and upload files without making confirmations wait. One stores the backlog (change_intake.py). The
+other stores the *deferred* files, which stay open or are busy, and so begins to send a large file while it is written.
 
 `review_regularly` checks two facts that change without a file event, and after which unchanged files may need new
 versions. One is whether every process knows the format for extended attributes. The other is whether the set is a
@@ -24,6 +28,8 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
 from dataclasses import dataclass
+from functools import partial
+from math import inf
 from typing import Final, TypeVar
 
 from threefold.kernel.errors import ThreefoldError
@@ -34,10 +40,11 @@ from threefold.protect.files.reporting.set_observations import SetObservations
 from threefold.protect.files.rows.lacking_files import read_lacking
 from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.sources.holes import FileNamer
-from threefold.protect.files.sources.path_changes import WAIT_FILES, Noticed, PathChange, Stamp
+from threefold.protect.files.sources.path_changes import ENTRY_FILES, Noticed, PathChange, Stamp
 from threefold.protect.files.storing.absent_files import Absence
 from threefold.protect.files.storing.batch import Batch, ReadContext
-from threefold.protect.files.storing.change_intake import ChangeBacklog, Intake
+from threefold.protect.files.storing.bulk_upload import BulkUpload
+from threefold.protect.files.storing.change_intake import ROUND_BYTES, ChangeBacklog, Intake
 from threefold.protect.files.storing.encryption_watch import EncryptionWatch
 from threefold.protect.files.storing.healer import Healer
 from threefold.protect.files.storing.recorder import JournalRecorder, Lane, SetProgress, begin_recording
@@ -45,7 +52,7 @@ from threefold.protect.files.storing.reporter import Reporter
 from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, Observer, ProtectedSet
 from threefold.protect.reports.files_beacon import SetStatus, files_failure
-from threefold.storage.files.file_version import microseconds
+from threefold.storage.files.file_version import Flag, microseconds
 from threefold.storage.files.set_objects import NEVER_SCANNED, SetNotice
 from threefold.storage.stores.copy_order import quorum_rate
 from threefold.storage.vault.uploads import Uploads
@@ -56,6 +63,8 @@ _BACKLOG_S: Final = 60.0  # of uploading for one entry on a narrow line: a resta
 _RESTORED_BYTES: Final = 64 * 2**20  # read for one entry; the backlog waits during that time
 _FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
+_EARLY_BYTES: Final = 4 * 2**20  # an open file is sent as soon as it has grown by this
+_OLD_US: Final = 600_000_000  # a file's ctime can precede its close by so much
 _REREADS: Final = 2
 _BACKLOG_SAMPLE: Final = 100
 _STOP_S: Final = 2.0  # for the last entry of a run
@@ -103,10 +112,13 @@ class Keeper:
         self._observer = Observer(protected, primary, condition)
         self._backlog = ChangeBacklog()
         self._restored = ChangeBacklog()  # files whose content the stores have (change_intake.py)
+        self._bulk = BulkUpload(protected, self._backlog)
         self._reporter = Reporter(protected, primary, condition, self._observer, self._backlog)
         self._recorder: JournalRecorder | None = None
         self._absence: Absence | None = None
-        self._is_storing_deferred = False
+        self._in_deferred: set[bytes] = set()  # the paths that are being stored as deferred files
+        self._old_before_ns = 0  # as in `Intake`
+        self._released = 0  # the position that waits at most for entries which were sent
         self._waits: deque[_Wait] = deque()
         self._round: list[Stamp] = []  # the stamps of the changes that the running round has taken
         self._from_backlog: Sequence[PathChange] = ()
@@ -129,7 +141,7 @@ class Keeper:
         Unreadable paths, deferred files that are not yet due, and changes that a pause holds back do not count.
         """
         queued = self._backlog.files or self._restored.files
-        busy = self._round or self._observer.noticed or queued or self._waits or self._is_storing_deferred
+        busy = self._round or self._observer.noticed or queued or self._waits or self._in_deferred
         return self._scanned and not busy and self._recorder is not None and self._recorder.settled
 
     @property
@@ -150,6 +162,8 @@ class Keeper:
         every commit.
         """
         self._observer.collect()
+        if self._observer.position > self._released:
+            self._bulk.arrived(self._observer.position)
         if self._observer.noticed:
             self._wake.set()
         elif self._scanned and not self._round:
@@ -175,10 +189,12 @@ class Keeper:
             stack.callback(self._restored.close)
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
+            stack.push_async_callback(self._bulk.close)
             await look_for_containers(self._set)
             if isinstance(self._set.source, FolderSource):
                 self._absence = stack.enter_context(closing(self._absence_of(self._set.source, recorder)))
             self._first_copy = recorder.completeness.pending == NEVER_SCANNED
+            self._old_before_ns = self._end_of_first_copy_ns(recorder)
             stored_to = Stamp(recorder.completeness.up_to, recorder.known_us)
             began_us = self._observer.begin(stored_to, recorder.last_change_ns, self._on_event)
             recorder.gaps.unseen(stored_to.at_us, began_us)
@@ -230,6 +246,17 @@ class Keeper:
             store_seconds=self._store_seconds,
         )
 
+    def _end_of_first_copy_ns(self, recorder: JournalRecorder) -> int:
+        """Return the ctime before which a file that the stores lack is no new one.
+
+        It was there when the set's protection began, or when an earlier run had stored all that the settings named.
+        """
+        end_us = self._primary.now_us()
+        if not self._first_copy:
+            began_us = min(branch.began_us for branch in recorder.summary.branches.values())
+            end_us = max(began_us, recorder.known_us - _OLD_US)
+        return (end_us - self._primary.ahead_us) * 1000
+
     def _absence_of(self, folder: FolderSource, recorder: JournalRecorder) -> Absence:
         """Create the `Absence` that tells deleted files from those of an absent volume during this run."""
         return Absence(
@@ -252,6 +279,8 @@ class Keeper:
         """
         if self._recorder is None:
             return
+        self._released = position
+        self._bulk.released(position)
         writer = self._recorder.writer
         waits = self._waits
         if waits and waits[-1].slots == writer.sent:  # no entry was sent since, so one wait covers both positions
@@ -341,8 +370,12 @@ class Keeper:
                 recorder.comparing(batch, noticed.trees)
             batch.vanished = bool(noticed.trees)  # a folder may move while it is listed
             try:
-                changes = await self._compare(noticed, batch.reading, doubt_ns)
+                changes, continued = await self._compare(noticed, batch.reading, doubt_ns)
+                changes += await self._store_bulk(recorder, batch, continued)
                 await self._read(batch, changes)
+                batch.mark(
+                    [change.path for change in changes if not change.size and change.path in noticed.created], Flag.OPEN
+                )
                 self._condition.failure = None
             except ThreefoldError as error:
                 if self._set.waits:
@@ -359,20 +392,61 @@ class Keeper:
                 break
         return whole
 
-    async def _compare(self, noticed: Noticed, reading: ReadContext, doubt_ns: int) -> list[PathChange]:
-        """Return the noticed changes that this round has to read, and put those beyond its limits into the backlog.
+    async def _store_bulk(
+        self, recorder: JournalRecorder, batch: Batch, continued: Sequence[PathChange]
+    ) -> list[PathChange]:
+        """Store the bulk of the round with this ``batch``, and return its small files if the time is up before.
+
+        ``continued`` is as in `Intake`. The stored parts of these files are withheld from a recovery: before the upload
+        if the file is closed, and afterwards if it is in the backlog.
+        """
+        pending = self._backlog.files
+        if self._bulk.changes.files:
+            closed = [change for change in continued if not self._observer.is_open(change.path)]
+            if closed:
+                uploads = self._set.stores.uploads(awaited=True)  # stays empty
+                with recorder.batch(batch.reading, uploads) as marks:
+                    for change in closed:
+                        marks.withhold(change, min_growth=_FEW_BYTES)
+                    await recorder.append(marks, uploads, Lane.ROUND, lambda _: self._progress())
+            batch.vanished |= await self._bulk.store(recorder, batch.reading, partial(self._store_part, recorder))
+        for change in continued:
+            if change.path in self._backlog:
+                batch.withhold(change, min_growth=1 if self._observer.is_open(change.path) else 0)
+        return self._backlog.take_newest(ENTRY_FILES, ROUND_BYTES) if self._backlog.files > pending else []
+
+    async def _store_part(
+        self, recorder: JournalRecorder, batch: Batch, changes: Sequence[PathChange], uploads: Uploads
+    ) -> list[PathChange]:
+        """Send one entry of a bulk, which leaves the round's changes outstanding. Returns those to read again."""
+        await self._after_deferred(changes)
+        await self._read(batch, changes)
+        return await recorder.append(batch, uploads, Lane.ROUND, lambda _: self._progress())
+
+    async def _after_deferred(self, changes: Sequence[PathChange]) -> None:
+        """Wait while the beginning of one of these files is being sent, so that it is not sent twice."""
+        while self._in_deferred and any(change.path in self._in_deferred for change in changes):
+            await self._clock.sleep(_TICK_S / 10)
+
+    async def _compare(
+        self, noticed: Noticed, reading: ReadContext, doubt_ns: int
+    ) -> tuple[list[PathChange], list[PathChange]]:
+        """Queue the noticed changes or return them for the round's own entry. Also returns `Intake.continued`.
 
         ``doubt_ns`` is the ctime from which on a scanned file is read although its status is unchanged.
         """
         intake = Intake(reading.source, reading.stored, self._backlog, self._restored, doubt_ns, self._absence)
         intake.is_awaited = self._set.waits
+        intake.old_before_ns = self._old_before_ns
+        intake.has_limit = self._set.max_wait_s < inf
+        divide = partial(intake.divide, noticed, self._bulk.changes)
         try:
             few = self._set.waits and not noticed.trees and len(noticed.paths) <= _FEW_FILES
-            changes = intake.waited_for(noticed) if few else await asyncio.to_thread(intake.waited_for, noticed)
+            changes = divide() if few else await asyncio.to_thread(divide)
         finally:
             intake.cancelled = True
         self._learn(noticed, intake)
-        return changes
+        return changes, intake.continued
 
     def _learn(self, noticed: Noticed, intake: Intake) -> None:
         """Keep for the status what a comparison has found besides changes: unreadable paths, and an empty bucket."""
@@ -384,6 +458,13 @@ class Keeper:
             self._condition.cannot_read(*each)
 
     async def _read(self, batch: Batch, changes: Sequence[PathChange]) -> None:
+        """Read the changed files into a batch, and flag those that were being written meanwhile."""
+        with self._observer.watching_writes() as written:
+            await self._read_and_upload(batch, changes)
+            self._on_event()
+        batch.mark(written, Flag.OPEN)
+
+    async def _read_and_upload(self, batch: Batch, changes: Sequence[PathChange]) -> None:
         """Read the changed files into a batch, and upload each pack that fills up. Much work runs in a thread."""
         steps = batch.read(changes)
         few = self._set.waits and len(changes) <= _FEW_FILES and sum(each.size for each in changes) <= _FEW_BYTES
@@ -405,7 +486,9 @@ class Keeper:
                 changes = await self._take_backlog()
                 if not changes:
                     break
+                await self._after_deferred(changes)
                 with recorder.batch(reading, uploads) as batch:
+                    batch.has_more = self._was_closed
                     await self._read(batch, changes)
                     again = await recorder.append(batch, uploads, Lane.BACKLOG, self._progress)
                 self._is_backlog_sent = not again
@@ -420,7 +503,7 @@ class Keeper:
 
     async def _read_restored(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
         """Store one entry with the new status of restored files. Only content that has changed is uploaded."""
-        changes = await asyncio.to_thread(self._restored.take, WAIT_FILES, _RESTORED_BYTES)
+        changes = await asyncio.to_thread(self._restored.take, ENTRY_FILES, _RESTORED_BYTES)
         with recorder.batch(reading, uploads) as batch:
             await self._read(batch, changes)
             again = await recorder.append(batch, uploads, Lane.BACKLOG, self._progress)
@@ -441,24 +524,48 @@ class Keeper:
         """Take the changes for one entry from the backlog, and remember them as being stored."""
         rate = quorum_rate(self._set.stores.stores.values())
         size = int(min(max(rate * _BACKLOG_S, _FEW_BYTES), _BACKLOG_BYTES))
-        self._from_backlog = await asyncio.to_thread(self._backlog.take, WAIT_FILES, size)
+        self._from_backlog = await asyncio.to_thread(self._backlog.take, ENTRY_FILES, size)
         return self._from_backlog
 
     async def _store_deferred(self, recorder: JournalRecorder, reading: ReadContext, uploads: Uploads) -> None:
-        """Regularly store the open and the busy files. They are gaps of their own, and so do not count as pending."""
+        """Regularly store the open and the busy files. They do not count as pending."""
         while True:
             began = self._clock.monotonic()
-            noticed = self._observer.take_deferred() if self._scanned else None
-            if noticed:
-                self._is_storing_deferred = True
+            sent = uploads.bytes
+            if changes := await self._take_deferred(recorder):
                 with recorder.batch(reading, uploads) as batch:
-                    await self._read(batch, await self._in_background(noticed, recorder, list))
+                    batch.has_more = self._was_closed
+                    await self._read(batch, changes)
                     again = await recorder.append(batch, uploads, Lane.DEFERRED, self._progress)
                 for change in again:
                     self._observer.defer(change.path, change.stamp)
-                self._is_storing_deferred = False
+            self._in_deferred = set()
             factor, max_pause_s = _DEFERRED_PAUSE
-            await self._clock.sleep(min(1.0 + factor * (self._clock.monotonic() - began), max_pause_s))
+            wasted_s = self._clock.monotonic() - began if uploads.bytes - sent < _EARLY_BYTES else 0.0
+            await self._clock.sleep(min(1.0 + factor * wasted_s, max_pause_s))
+
+    async def _take_deferred(self, recorder: JournalRecorder) -> list[PathChange]:
+        """Take the deferred files that are due or have grown much, unless the bulk or the backlog has them."""
+        if not self._scanned or self._bulk.changes.files:
+            return []
+        due = self._observer.take_deferred()
+        noticed = self._observer.being_written()
+        noticed.paths |= due.paths
+        self._in_deferred = set(due.paths)
+        taken = []
+        for change in await self._in_background(noticed, recorder, list) if noticed else []:
+            stored = recorder.stored.current(change.path)
+            grown = change.size - (stored.size if stored else 0)
+            if change.path in self._backlog or change.path in self._bulk.changes:
+                self._observer.defer(change.path, change.stamp)
+            elif change.path in due.paths or change.path not in noticed.paths or grown >= _EARLY_BYTES:
+                taken.append(change)
+        self._in_deferred = {change.path for change in taken}
+        return taken
+
+    def _was_closed(self, path: bytes) -> bool:
+        """Decide whether a file that was read while it was open has been closed since, and is no busy log."""
+        return not self._observer.is_open(path) and path not in self._condition.busy.deferred
 
     async def _check_regularly(self, recorder: JournalRecorder) -> None:
         """Look every second for what no event announces, and record changed gaps in the journal.
@@ -526,7 +633,8 @@ class Keeper:
             return SetProgress(recorder.completeness.up_to, recorder.completeness.pending, 0, unstored)
         now_us = self._primary.now_us()
         if not self._observer.noticed.trees:  # such a tree may have the files that seem to be deleted
-            self._condition.losses.review(self._backlog.files - (len(self._from_backlog) if is_sent else 0))
+            queued = self._backlog.files + self._bulk.changes.files
+            self._condition.losses.review(queued - (len(self._from_backlog) if is_sent else 0))
         observed = self._reporter.observed(self._absence)
         round_began_us = min([now_us, *(each.at_us for each in self._round)])
         recorder.gaps.update(observed, round_began_us, now_us)

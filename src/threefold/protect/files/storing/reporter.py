@@ -90,14 +90,13 @@ class Reporter:
         )
 
     def observed(self, absence: Absence | None) -> ObservedSet:
-        """Collect the facts from which `GapBook` derives the gaps: absent volumes, open files, links and so on."""
+        """Collect the facts from which `GapBook` derives the gaps: absent volumes, busy files, links and so on."""
         source, busy = self._set.source, self._condition.busy
         return ObservedSet(
             *(absence.state if absence else ((), ())),
             mass_change=self._condition.losses.mass_change,
             encrypted=self._condition.encryption.found,
             links=source.links.found.copy() if isinstance(source, FolderSource) else {},
-            still_open=self._observer.still_open(),
             deferred=frozenset(busy.deferred),
             is_scanned=not self._set.waits,
             more_watches=self._observer.usage.remedy if self._observer.is_partly_scanned else "",
@@ -114,6 +113,7 @@ class Reporter:
             self._set.location,
             unreadable={path: reason for path, (_, reason) in islice(self._condition.unreadable.items(), MAX_NAMED)},
             waiting={*waiting, *(each.path for each in taken[:MAX_NAMED] if each.size >= 0)},
+            partial=self._condition.partial,
             still_open=self._observer.still_open(),
             left_out=dict(source.left_out) if isinstance(source, FolderSource) else {},
         )

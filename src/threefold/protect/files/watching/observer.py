@@ -5,15 +5,18 @@ high (storage/files/choice.py). An event therefore gets the position that had ar
 empty. For example, the queue was empty at 700, WAL arrives up to 900, and the queue then has a close: its stamp is 700.
 A scan's changes get the position at which the previous finished scan began.
 
-Commits wait for the changes in `Observer.noticed`. They do not wait for the *deferred* files, which stay open or are
-busy. While the agent is *paused*, because its connection has ended, changes are held back.
+Commits wait for the changes in `Observer.noticed`. A write to a file that stays open joins them when WAL arrives, so
+the file counts with what it has. Until then the change is *deferred*, as are all changes of a busy file.
+While the agent is *paused*, because its connection has ended, changes are held back.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
+from math import inf
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,9 +34,10 @@ from threefold.storage.files.choice import Forks, RecoveryRecord
 from threefold.storage.files.file_version import microseconds
 from threefold.storage.files.set_stores import SetStores
 
-OPEN_S: Final = 10.0  # a file that stays open, or a large busy one, is stored this often
+OPEN_S: Final = 10.0  # a deferred change is stored after this time
 _STAYS_OPEN_S: Final = 600.0  # a file counts as open this long after its last write, in case its close was missed
-_NAMED_OPEN_S: Final = 2.0  # a file that is open for longer is a gap; most files are closed sooner
+_NAMED_OPEN_S: Final = 2.0  # a recovery names a file that was open for longer; most files are closed sooner
+_EARLY_S: Final = 1.0  # a file that is written for longer is sent meanwhile
 _RETRY_S: Final = 60.0  # between two attempts to read the unreadable paths
 _FULL_SCAN_S: Final = 3600.0  # finds the writes without an event, as through a mapping
 _BLIND_PAUSE: Final = 9  # times as long as a scan took, so that the scans for blind folders take a tenth of a core
@@ -51,7 +55,7 @@ class ProtectedSet:
     start, because the stores have lost content. ``gate`` says whether a newer format may be written. ``accept`` is the
     setting that lists the accepted gaps. ``rows`` has the query that names the files of the rows, if there is one.
     With ``heals``, content that all stores have lost is sent again (healer.py). ``lacking`` is where a recovery lists
-    the files that rows lacked.
+    the files that rows lacked. ``max_wait_s`` is the setting `max_wait`.
     """
 
     stores: SetStores
@@ -65,6 +69,7 @@ class ProtectedSet:
     rows: RowSource | None = None
     heals: bool = False
     lacking: Path | None = None
+    max_wait_s: float = inf
 
     @property
     def name(self) -> str:
@@ -101,9 +106,9 @@ class _Point(NamedTuple):
 
 
 class _Writes(NamedTuple):
-    """When a file that is still open was first and last written to. ``first_us`` is by the primary's clock."""
+    """When a file that is still open was first and last written to. ``after`` is the first one's position."""
 
-    first_us: int
+    after: int
     first: float
     last: float
 
@@ -132,6 +137,8 @@ class Observer:
         self._paused_at: float | None = None
         self._deferred: dict[bytes, tuple[Stamp, float]] = {}  # the changes of open and busy files, and since when
         self._open: dict[bytes, _Writes] = {}
+        self._uncounted: dict[bytes, Stamp] = {}  # the open files that were written since WAL last arrived
+        self._written: list[set[bytes]] = []  # those of `watching_writes`
         self._collected_us = 0
         self._doubt_ns = 0
         self._scan_began = self._next_blind = 0.0
@@ -218,6 +225,10 @@ class Observer:
                 events += [(path, Happened.TREE) for path in self._awaited_blind(watch)]
             if events:
                 self._note_all(events)
+        while self._uncounted and position > self.position:  # a commit may have followed these writes
+            path, stamp = self._uncounted.popitem()
+            self._deferred.pop(path, None)
+            self.noticed.add(path, stamp)
         self.position = position
 
     def _note_all(self, events: Sequence[tuple[bytes, Happened]]) -> None:
@@ -361,23 +372,45 @@ class Observer:
         """
         found = Noticed()
         now = self._clock.monotonic()
-        self._open = {path: writes for path, writes in self._open.items() if now - writes.last < _STAYS_OPEN_S}
+        for path in [path for path, writes in self._open.items() if now - writes.last >= _STAYS_OPEN_S]:
+            del self._open[path]  # truncate(2) and a change of the mtime are writes that no close follows
+            self.defer(path, Stamp(self.position, self._primary.now_us()))
         due = [path for path, (_, since) in self._deferred.items() if now - since >= OPEN_S]
         for path in due:
             self._end_deferral(path, found)
-            writes = self._open.get(path)
-            if writes and writes.first == writes.last:
-                del self._open[path]  # truncate(2) and a change of the mtime are single writes that no close follows
         return found
+
+    def being_written(self) -> Noticed:
+        """Return the open files whose changes have waited for `_EARLY_S`, so that a large one can be sent early."""
+        found = Noticed()
+        now = self._clock.monotonic()
+        for path, (stamp, since) in self._deferred.items():
+            if path in self._open and now - since >= _EARLY_S and not self._is_paused():
+                found.add(path, stamp.unwatched())
+        return found
+
+    @contextmanager
+    def watching_writes(self) -> Iterator[set[bytes]]:
+        """Provide the set of the open files, which each file joins whose write is collected within the context."""
+        written = set(self._open)
+        self._written.append(written)
+        try:
+            yield written
+        finally:
+            self._written = [other for other in self._written if other is not written]
+
+    def is_open(self, path: bytes) -> bool:
+        """Return whether a file was written to, and has not been closed since."""
+        return path in self._open
 
     def defer(self, path: bytes, stamp: Stamp) -> None:
         """Note a change that is stored later, without making commits wait. A path keeps its first stamp."""
         self._deferred.setdefault(path, (stamp, self._clock.monotonic()))
 
-    def still_open(self) -> dict[bytes, int]:
-        """Return the files that have stayed open for `_NAMED_OPEN_S` after a write, with the time of the first one."""
+    def still_open(self) -> list[bytes]:
+        """Return the files that have stayed open for `_NAMED_OPEN_S` after a write."""
         now = self._clock.monotonic()
-        return {path: writes.first_us for path, writes in self._open.items() if now - writes.first >= _NAMED_OPEN_S}
+        return [path for path, writes in self._open.items() if now - writes.first >= _NAMED_OPEN_S]
 
     def scan_soon(self) -> None:
         """Make the next scan of the whole set due immediately."""
@@ -402,25 +435,36 @@ class Observer:
     def _note(self, into: Noticed, path: bytes, happened: Happened, stamp: Stamp) -> None:
         """Sort one event of the kernel: add its path to the changes ``into``, or defer it so that commits do not wait.
 
-        A write to a file that is still open is deferred until the file is closed or due. So is a change of a large busy
-        file, except after the connection has ended. An event for a whole tree requests its comparison.
+        A write to a file that is still open is deferred until WAL arrives, or the file is closed or due. A change of a
+        busy file is deferred until it is due, except after the connection has ended. An event for a whole tree requests
+        its comparison.
         """
+        is_busy = path in self._condition.busy.deferred and self._paused_at is None
+        writes = self._open.get(path)
+        if happened is Happened.CLOSED and writes and writes.after < stamp.after:
+            is_busy = False  # a slow upload looks like a log until it is closed
+            if self._clock.monotonic() - writes.first >= _NAMED_OPEN_S:
+                self._condition.busy.forget(path)
         if happened is Happened.WRITTEN:
             into.note_write(path)
             self.defer(path, stamp)
             now = self._clock.monotonic()
-            writes = self._open.get(path) or _Writes(stamp.at_us, now, now)
-            self._open[path] = writes._replace(last=now)
+            self._open[path] = (writes or _Writes(stamp.after, now, now))._replace(last=now)
+            if not is_busy:
+                self._uncounted.setdefault(path, stamp)
+            for written in self._written:
+                written.add(path)
         elif happened is Happened.TREE or (happened is Happened.ATTRIBUTES and path in self._condition.unreadable):
             into.add_tree(path, stamp)
             # The close of such a file has another path now, or was lost. Its next write notes it again.
             self._open = {each: writes for each, writes in self._open.items() if not is_within(each, {path})}
-        elif path in self._condition.busy.deferred and self._paused_at is None:
+        elif is_busy:
             self._open.pop(path, None)
             self.defer(path, stamp)
         elif happened is Happened.CLOSED:
             self._open.pop(path, None)
             self._deferred.pop(path, None)
+            self._uncounted.pop(path, None)
             into.add(path, stamp)
         elif path not in self._deferred:
             into.add(path, stamp, created=happened is Happened.CREATED)

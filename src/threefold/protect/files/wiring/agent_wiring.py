@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -166,6 +167,7 @@ def _protected(parts: Components, each: FileSet, roots: Mapping[str, Path], *, s
         scan_s=scan_s,
         store_all=store_all,
         gate=parts.registry.gate,
+        max_wait_s=inf if settings.system.max_wait is None else settings.system.max_wait.total_seconds(),
         accept=accept,
     )
 
