@@ -182,6 +182,38 @@ async def test_going_back_before_and_after_the_acceptance() -> None:
 
 
 @pytest.mark.slow
+async def test_an_interrupted_upgrade_is_refused_and_a_complete_one_saves_only_with_its_snapshot() -> None:
+    async with site(15) as here:
+        build, old = Build(here), here.primary
+        protect = await here.protect()
+        await _note(here, "in 15")
+        await here.done("snapshot")
+        await build.run("upgrade", "begin", "--to", "18")
+        ((table,),) = await old.sql("SELECT pg_relation_filepath('notes')")
+        await old.server.stop()
+
+        (old.server.data_dir / table).rename(hidden := old.server.data_dir / "hidden")
+        partial = await empty_cluster(here)
+        with pytest.raises(AssertionError, match="error while copying relation"):
+            await pg_upgrade(old, partial)
+        await partial.server.start()
+        assert "interrupted" in (await build.run("upgrade", "accept", code=3))["error"]
+        await partial.server.stop()
+        hidden.rename(old.server.data_dir / table)
+
+        await _upgraded(here)
+        (obstacle := here.primary.server.data_dir / "unreadable").touch(mode=0)  # fails every base backup
+        commit = await here.primary.begin_unconfirmed("INSERT INTO notes (note) VALUES ('during accept')")
+        await build.run("upgrade", "accept", "--no-wait")
+        await protect.wait_for_output("the snapshot failed", 120)
+        assert not commit.done()
+        obstacle.unlink()
+        await commit
+        protect.kill()
+        assert await _recovered(here) == (18, ["in 15", "during accept"])
+
+
+@pytest.mark.slow
 async def test_an_upgraded_copy_that_lacks_one_commit_is_refused() -> None:
     async with site(15) as here:
         build, real, home = Build(here), here.primary, folder("tf-rehearsal-")

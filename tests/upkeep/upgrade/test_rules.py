@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +17,7 @@ from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.version import version
 from threefold.postgres.binaries import find_binaries
+from threefold.postgres.wal.timed_records import TimedKind, TimedRecord
 from threefold.protect.primary.commit_wait import GOES_ON
 from threefold.protect.production.standing import DescribedServer
 from threefold.protect.registry.known_processes import KnownProcess
@@ -38,6 +40,7 @@ BEGUN = replace(IDLE, notice=upgrade_rules.begin(IDLE, 18, NOW))
 STARTED = replace(BEGUN, primary=NEW)
 ACCEPTED = replace(STARTED, notice=upgrade_rules.accept(STARTED, NOW))
 READY = replace(ACCEPTED, stored=replace(IDLE.stored, systems=(7, 8), part=1, major=18))
+SHUTDOWN = TimedRecord(TimedKind.CHECKPOINT, datetime.fromisoformat(NOW), Lsn(0), Lsn(100), shutdown=True)
 EARLIER = [
     KnownProcess("agent-eu", "standby", (), "eu1", NOW),
     KnownProcess("earlier-builds", "prune", (), seen=NOW),
@@ -79,12 +82,34 @@ def test_force_does_not_accept_everything(seen: Situation, why: str) -> None:
 
 
 def test_transaction_ids_are_compared_across_the_wraparound() -> None:
-    seen = replace(STARTED, stored=replace(IDLE.stored, next_xid=2**32 + 10))
+    seen = replace(STARTED, stored=replace(IDLE.stored, checkpoint=replace(SHUTDOWN, next_xid=2**32 + 10)))
     for first in (10, 11):
         assert upgrade_rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW).ends(0)
     for first in (9, 2**32 - 5):
         with pytest.raises(Refused, match="older copy"):
             upgrade_rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW)
+
+
+@pytest.mark.parametrize(
+    ("new", "shutdown", "is_complete"),
+    [
+        ({"next_oid": 30_000}, True, True),
+        ({"next_oid": 29_999}, True, False),
+        ({"next_oid": 30_100}, True, False),  # the restore of a small schema can take more than the old cluster
+        ({"next_oid": 38_192}, True, True),
+        ({"next_oid": 22_000}, False, True),  # a running server has counted some in advance
+        ({"next_oid": 17_000}, False, False),
+        ({"predecessor": DescribedServer(7, 1, wal_end=100), "has_finished_hook": True}, True, True),
+        ({"predecessor": DescribedServer(7, 1, wal_end=100), "next_oid": 30_000}, True, False),
+    ],
+)
+def test_an_interrupted_upgrade_needs_force(new: dict[str, Any], shutdown: bool, is_complete: bool) -> None:
+    stored = replace(IDLE.stored, checkpoint=replace(SHUTDOWN, next_oid=30_000, shutdown=shutdown))
+    seen = replace(STARTED, stored=stored, primary=replace(NEW, **new))
+    if not is_complete:
+        with pytest.raises(Refused, match="interrupted"):
+            upgrade_rules.accept(seen, NOW)
+    assert upgrade_rules.accept(seen, NOW, force=not is_complete).ends(0)
 
 
 def test_a_minor_upgrade_needs_new_agents_and_a_major_one_all_processes() -> None:
@@ -194,7 +219,9 @@ def test_a_guard_that_has_not_left_yet_does_not_keep_an_upgrade_from_finishing()
 def test_a_cluster_of_the_hook_needs_force_only_if_the_log_went_on(
     timeline: int, checkpoint: int, is_newest: bool
 ) -> None:
-    dumped = replace(NEW, position=Lsn(1), predecessor=DescribedServer(7, timeline, wal_end=checkpoint))
+    dumped = replace(
+        NEW, position=Lsn(1), predecessor=DescribedServer(7, timeline, wal_end=checkpoint), has_finished_hook=True
+    )
     seen = replace(IDLE, stored=replace(IDLE.stored, timeline=2, end=Lsn(9120)), primary=dumped)
     if not is_newest:
         with pytest.raises(Refused, match="the log has changes that its old cluster lacked"):

@@ -209,7 +209,7 @@ async def accept(given: AcceptOptions) -> None:
             except (Refused, Unavailable) as error:
                 output.warn(escape(f"cannot finish the upgrade yet: {error.message}"))
                 finishes = False
-    state = "can be recovered from the stores" if waits else "is unprotected until its first snapshot"
+    state = "can be recovered from the stores" if waits else "its saves wait for its first snapshot"
     output.result(
         {"version": primary.version, "system_identifier": primary.system_identifier, "recoverable": waits},
         f"PostgreSQL {primary.version} is accepted, and {state}.",

@@ -8,8 +8,8 @@ data's own length (2 or 5 bytes):
                             number of subtransactions i32 and their ids, ...
     restore point           the same, then the name, 64 bytes
     PREPARE TRANSACTION     at 16 the time, as above
-    checkpoint              the next transaction id u64, and its start time i64 in seconds since 1970, at offsets that
-                            depend on the version
+    checkpoint              the next transaction id u64 and OID u32, and its start time i64 in seconds since 1970, at
+                            offsets that depend on the version
 
 Parsing every record takes a minute and a half for a gigabyte, and a bulk load or a new index writes many gigabytes
 without a commit. So only the pages that have such a record are parsed (page_search.py).
@@ -68,8 +68,8 @@ _TYPES: Final = (
 class TimedRecord:
     """A WAL record with its timestamp.
 
-    ``name`` is set for a restore point, and ``next_xid`` for a checkpoint. ``shutdown`` marks the checkpoint of a
-    shutdown, or of a start after a crash.
+    ``name`` is set for a restore point, and ``next_xid`` and ``next_oid`` for a checkpoint. ``shutdown`` marks the
+    checkpoint of a shutdown, or of a start after a crash.
     """
 
     kind: TimedKind
@@ -81,6 +81,7 @@ class TimedRecord:
     xid: int = 0
     shutdown: bool = False
     subtransactions: tuple[int, ...] = ()  # those of a commit
+    next_oid: int = 0
 
 
 def timed_records(
@@ -170,11 +171,13 @@ def _checkpoint(whole: WholeRecord, magic: int) -> TimedRecord | None:
     """Decode a checkpoint that begins on a page with this ``magic``. Returns None without a valid timestamp."""
     record, formats = whole.record, formats_of_wal(magic)
     try:
-        (next_xid,) = struct.unpack_from("<Q", whole.data, formats.checkpoint_next_xid_at)
+        next_xid, next_oid = struct.unpack_from("<QI", whole.data, formats.checkpoint_next_xid_at)
         time = datetime.fromtimestamp(struct.unpack_from("<q", whole.data, formats.checkpoint_time_at)[0], UTC)
     except (struct.error, OverflowError, ValueError, OSError):
         return None
-    return TimedRecord(TimedKind.CHECKPOINT, time, record.start, record.end, b"", next_xid, whole.xid, not record.info)
+    return TimedRecord(
+        TimedKind.CHECKPOINT, time, record.start, record.end, b"", next_xid, whole.xid, not record.info, (), next_oid
+    )
 
 
 def _subtransactions(data: bytes) -> tuple[int, ...]:

@@ -411,6 +411,9 @@ class _NewParts:
         leadership = leader.epoch.leadership
         await self._snapshot.ensure(part_of(leader.epoch.line), leadership.part_start)
         leader.beacon.snapshot = self._snapshot
+        if leadership.earlier and leadership.earlier[-1].successor:
+            leader.epoch.stream.withholds = lambda: self._snapshot.pending
+            self._snapshot.on_taken = leader.epoch.stream.send_status
         if leadership.new_part is not None:
             # Write the beacon first: a snapshot that a user starts now then finds the new part there.
             await leader.beacon.write()

@@ -11,7 +11,7 @@ was started. A snapshot that an operator takes counts as well.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, Protocol
 
@@ -117,6 +117,7 @@ class PartSnapshot:
         self._task: asyncio.Task[None] | None = None
         self._checked = asyncio.Event()  # set once it is known whether the part has a snapshot
         self.pending = False
+        self.on_taken: Callable[[], None] = lambda: None
 
     async def ensure(self, part: int, begin: Lsn) -> None:
         """Make sure in the background that this part of the log has a snapshot.
@@ -131,6 +132,7 @@ class PartSnapshot:
         self._checked.clear()
         if part > 0:
             self._task = asyncio.create_task(self._until_taken(part, begin))
+            self._task.add_done_callback(lambda _: self.on_taken())
 
     async def wait_until_checked(self) -> None:
         """Wait, for a second at most, until it is known whether the newest part has a snapshot.

@@ -10,6 +10,8 @@ Protocol"):
   the last ``max_lag`` of them can be lost.
 - *apply* is never reported, because nothing is applied here.
 
+Nothing is reported for an upgraded cluster until it has its first snapshot, so its commits wait for that.
+
 One setting ([failover] without_quorum = "spool") makes an exception, which is declared in the stores first: while fewer
 than two stores answer, *flush* is the end of the WAL in the spool on this server's disk (spool_manager.py).
 """
@@ -18,6 +20,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
@@ -100,6 +103,7 @@ class Stream:
         self.busy = asyncio.Event()  # set when commits wait for so many slots that a wide window would help
         self._gathering = gathering
         self._arrivals: deque[_Arrival] = deque()
+        self.withholds: Callable[[], bool] = lambda: False  # whether the settled WAL cannot be recovered yet
 
     @property
     def last(self) -> bytes:
@@ -363,4 +367,6 @@ class Stream:
         written = flushed  # so that, without ``async``, ``remote_write`` waits for the stores too
         if max_lag is not None and self.lag_s() <= max_lag:
             written = self.received
+        if self.withholds():
+            written = flushed = _NOWHERE
         self._link.send_status(written=written, flushed=flushed, applied=_NOWHERE)

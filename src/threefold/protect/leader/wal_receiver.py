@@ -126,7 +126,10 @@ class WalReceiver:
         stream = epoch.stream
         receiving = asyncio.create_task(
             unless_blocking_shutdown(
-                stream.run(link), link.dsn, self._deps.clock, lambda: stream.stalled and not stream.spools
+                stream.run(link),
+                link.dsn,
+                self._deps.clock,
+                lambda: stream.withholds() or (stream.stalled and not stream.spools),
             )
         )
         watching = asyncio.create_task(self._until_slot_runs_out(epoch, link))

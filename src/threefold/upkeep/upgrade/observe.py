@@ -21,7 +21,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.postgres.server.control import system_identifier_of
 from threefold.postgres.sql import read_only_session
 from threefold.postgres.wal.layout import parse_size
-from threefold.postgres.wal.timed_records import timed_records
+from threefold.postgres.wal.timed_records import TimedKind, TimedRecord, timed_records
 from threefold.protect.components import Components, active_site_reader, journal_of, primary_of
 from threefold.protect.leader.primary_watch import PrimaryLink
 from threefold.protect.primary.active_site import PrimaryAddress
@@ -46,7 +46,8 @@ _TAIL_BYTES: Final = 16 * 2**20
 _HOOK: Final = "pg_upgradecluster.d/00threefold"
 _CLUSTER: Final = f"""
 SELECT (SELECT system_identifier FROM pg_control_system()) AS system, {UPGRADED_FROM_SQL} AS upgraded_from,
-       current_setting('server_version_num')::int AS version,
+       current_setting('server_version_num')::int AS version, (pg_control_checkpoint()).next_oid::int8 AS next_oid,
+       current_setting('threefold.upgrade_finished', true) AS finished,
        (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END)::text AS position,
        ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY 1) AS databases,
        (SELECT datfrozenxid::text::bigint FROM pg_database WHERE datname = 'template0') AS first_xid,
@@ -117,6 +118,8 @@ async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) 
         settings=settings | {"synchronous_commit": state.synchronous_commit or "on"},  # not our role's value
         problems=problems(state, sync=sync),
         first_xid=row["first_xid"] or 0,
+        next_oid=row["next_oid"],
+        has_finished_hook=row["finished"] == str(row["system"] % 2**64),
         manager=state.manager,
         predecessor=predecessor_of(row["upgraded_from"], row["system"]),
     )
@@ -142,21 +145,21 @@ async def stored_cluster(vault: Vault, primary: RunningCluster | None) -> Stored
         databases=tuple(each.name for each in server.databases) if server else (),
         majors=tuple(sorted({each.major for each in catalogue.summaries})),
         timeline=extent.timeline,
-        next_xid=await _next_xid(vault, extent) if other else 0,
+        checkpoint=await _last_checkpoint(vault, extent) if other else None,
     )
 
 
-async def _next_xid(vault: Vault, extent: Extent) -> int:
-    """The next transaction id of the last checkpoint in the log's tail, normally that of the shutdown; 0: none."""
+async def _last_checkpoint(vault: Vault, extent: Extent) -> TimedRecord | None:
+    """Find the last checkpoint in the log's tail, which is normally that of the shutdown."""
     size = min(extent.segment_size, _TAIL_BYTES)  # a prune may have deleted the segment before the last one
     start = Lsn(max(extent.start, (extent.end - CHECKPOINT_BYTES) // size * size))
     pieces = read_wal(vault.stores, vault.keyring, vault.clock, extent, start=start, end=extent.end)
     try:
         data = b"".join([piece async for _, _, piece in pieces])
     except (Damaged, NotFound):
-        return 0  # damage to the old log must not keep the new cluster unprotected
+        return None  # damage to the old log must not keep the new cluster unprotected
     found = timed_records(data, start=start, segment_size=extent.segment_size)
-    return max((each.next_xid for each in found), default=0)
+    return max((one for one in found if one.kind is TimedKind.CHECKPOINT), key=lambda one: one.start, default=None)
 
 
 async def alarmed_agents(

@@ -5,6 +5,8 @@ A `Situation` is what `threefold upgrade` knows about the log, the primary and t
 pg_upgrade leaves no record of the cluster that it started from. It does keep the databases, and it continues the old
 cluster's WAL positions and transaction ids. A newer version with these properties is taken for the upgraded cluster.
 Debian's pg_upgradecluster can leave such a record (protect/production/predecessor.py), which then decides instead.
+
+pg_upgrade takes over the counter of OIDs only after it has moved all tables (pg_upgrade.c), so that shows its end.
 """
 
 from __future__ import annotations
@@ -12,17 +14,21 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
+from typing import Final
 
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.finding import Finding
 from threefold.kernel.output.remedy import Remedy
+from threefold.postgres.wal.timed_records import TimedRecord
 from threefold.protect.primary.cluster_manager import Manager
 from threefold.protect.primary.commit_wait import Effect, effect_of, guard_stands_in
 from threefold.protect.production.standing import DescribedServer
 from threefold.protect.registry.known_processes import KnownProcess, why_held_back
 from threefold.storage.quorum.upgrade_notice import Successor, UpgradeNotice
+
+_PREFETCHED_OIDS: Final = 8192  # which the checkpoint of a running server may count in advance (varsup.c)
 
 
 class Stage(StrEnum):
@@ -52,6 +58,8 @@ class RunningCluster:
     first_xid: int = 0  # template0's datfrozenxid, which pg_upgrade sets to the old cluster's next transaction id
     manager: Manager | None = None
     predecessor: DescribedServer | None = None
+    next_oid: int = 0  # at its last checkpoint
+    has_finished_hook: bool = False  # pg_upgradecluster has told the hook that all data is copied
 
     @property
     def lasting_exceptions(self) -> list[Finding]:
@@ -74,7 +82,7 @@ class StoredCluster:
     databases: tuple[str, ...] = ()  # in the newest snapshot; read only if the primary is another system
     majors: tuple[int, ...] = ()  # of all snapshots
     timeline: int = 1
-    next_xid: int = 0  # of a checkpoint near the log's end; 0: none. Read only if the primary is another system
+    checkpoint: TimedRecord | None = None  # the last one near the log's end. Read only if the primary is another system
 
     @property
     def system_identifier(self) -> int:
@@ -198,6 +206,12 @@ def _going_on(seen: Situation, primary: RunningCluster, *, force: bool) -> str:
             hint="start the newest cluster; to continue without those changes: threefold upgrade accept --back",
         )
     doubt = _doubt(seen, primary)
+    if not (doubt or force or _is_complete(seen, primary)):
+        raise Refused(
+            "nothing shows that the upgrade has ended: an interrupted one lacks data",
+            hint="let it end, or start the old cluster and upgrade again. If you have checked that the new one has "
+            "all data: threefold upgrade accept --force",
+        )
     if doubt and seen.predecessor and not force:
         raise Refused(
             f"the primary was not upgraded from the newest state of the protected database: {doubt}",
@@ -213,6 +227,18 @@ def _going_on(seen: Situation, primary: RunningCluster, *, force: bool) -> str:
     return f"PostgreSQL was upgraded from {seen.stored.major} to {primary.major}"
 
 
+def _is_complete(seen: Situation, primary: RunningCluster) -> bool:
+    """Decide whether the upgrade has reached its end. True also if the log has no checkpoint to compare with."""
+    if seen.predecessor:
+        return primary.has_finished_hook
+    if (last := seen.stored.checkpoint) is None:
+        return True
+    ahead = primary.next_oid - last.next_oid
+    if last.shutdown:  # the counter is as it was taken over, or a running server has counted on from there
+        return ahead == 0 or ahead >= _PREFETCHED_OIDS
+    return ahead >= -_PREFETCHED_OIDS
+
+
 def _doubt(seen: Situation, primary: RunningCluster) -> str:
     stored = seen.stored
     if before := seen.predecessor:
@@ -226,9 +252,10 @@ def _doubt(seen: Situation, primary: RunningCluster) -> str:
         return f"it lacks the database {', '.join(missing)}"
     if primary.position < stored.end:
         return f"its WAL is at {primary.position}, before the end of the log, {stored.end}"
-    if primary.first_xid and stored.next_xid and 0 < (stored.next_xid - primary.first_xid) % 2**32 < 2**31:
+    next_xid = stored.checkpoint.next_xid if stored.checkpoint else 0
+    if primary.first_xid and next_xid and 0 < (next_xid - primary.first_xid) % 2**32 < 2**31:
         return (
-            f"it began at transaction {primary.first_xid}, the log ends at {stored.next_xid % 2**32}; "
+            f"it began at transaction {primary.first_xid}, the log ends at {next_xid % 2**32}; "
             "it may come from an older copy"
         )
     return ""
