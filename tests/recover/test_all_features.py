@@ -49,7 +49,8 @@ async def test_all_features_of_a_cluster_are_recovered_together(major: int) -> N
         for space in ("one", "two"):
             (old / space).rename(old / f"{space}-gone")
         env.stores["S3"].kill()
-        await env.recover()
+        result = await env.recover()
+        assert "are lost: public.cache in database postgres, public.later_cache in" in str(result)
         sql = env.primary.sql
         assert await sql("SELECT count(*), count(*) FILTER (WHERE t = 'changed') FROM in_one") == [(3000, 1)]
         assert await sql("SELECT count(*) FROM in_two") == [(3000,)]

@@ -21,6 +21,7 @@ from threefold.kernel.output.progress import Progress
 from threefold.postgres.binaries import Binaries, ServerAccount, account
 from threefold.postgres.server.copied_sequences import MANUAL_REPAIR
 from threefold.postgres.server.process import Server
+from threefold.postgres.server.unlogged_sequences import init_forks
 from threefold.recover.folder.destination import Destination
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.machine.first_checks import check_first, inaccessible_parent
@@ -32,6 +33,7 @@ from threefold.recover.point.point_search import PointSearch
 from threefold.recover.point.verdict import Verdict, verdict_of
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.replay.completion import Replay, unlock
+from threefold.recover.replay.emptied_tables import unnamed
 from threefold.recover.replay.open_server import Opening
 from threefold.recover.replay.overlap import StartOver
 from threefold.recover.replay.private_replay import NO_OUTBOUND
@@ -219,6 +221,7 @@ async def _open(work: Placement, placed: _Folder, server: Server) -> _Folder:
         selected=work.planned.selected,
         rest=work.rest,
         drill=work.request.drill,
+        accepted=work.request.accepted,
     )
     with work.progress.phase("replay"):
         promoted = await opening.run(work.record)
@@ -297,6 +300,8 @@ async def _leave_to_user(work: Placement, placed: _Folder) -> None:
             await asyncio.to_thread(destination.hand_over, placed.owner)
         unlock(destination)
     _note_missing_access(destination, placed.owner, work.progress)
+    if any(init_forks(destination.into)):
+        work.progress.note(unnamed(work.request.accepted))
     if placed.replay.creates_database:
         work.progress.note(
             "the log creates a database. If that is a copy of another one, its sequences may be behind its "

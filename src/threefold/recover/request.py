@@ -76,6 +76,7 @@ class RecoveryRequest:
     production: bool = False
     isolated: bool = False
     drill: bool = False
+    accepted: Sequence[str] = ()  # the setting `accept`, which names the unlogged tables that are caches
     # Open the database even without an extension, or with indexes that cannot be rebuilt (machine/indexes.py).
     open_anyway: bool = False
     for_other_machine: bool = False  # without ``start``: this machine's programs are neither checked nor used

@@ -61,6 +61,22 @@ def test_a_correct_primary_has_no_findings() -> None:
     assert bad(with_settings(synchronous_commit="remote_write"), sync=False) == []
 
 
+@pytest.mark.parametrize(
+    ("limit_mb", "free_mb", "advice"),
+    [
+        (296, 592, None),
+        (296, 140, None),
+        (296, None, None),
+        (296, 2000, "1000MB"),
+        (-1, 600, "300MB"),
+        (-1, None, "SIZE"),
+    ],
+)
+def test_the_advice_on_the_slots_limit_fits_the_disk(limit_mb: int, free_mb: int | None, advice: str | None) -> None:
+    facts = replace(with_settings(max_slot_wal_keep_size=str(limit_mb)), free_bytes=free_mb and free_mb * 2**20)
+    assert [finding.remedy.split("'")[1] for finding in bad(facts)] == ([advice] if advice else [])
+
+
 def test_wal_summaries_are_advised_for_a_large_database_and_for_longer_than_the_snapshot_interval() -> None:
     assert bad(replace(with_settings(summarize_wal="off"), size_bytes=10**8)) == []
     assert bad(with_settings(wal_summary_keep_time="0")) == []
@@ -82,7 +98,7 @@ def test_wal_summaries_are_advised_for_a_large_database_and_for_longer_than_the_
         ("wal_sender_timeout", "0", Severity.WARNING),
         ("wal_sender_timeout", "2000", Severity.WARNING),
         ("max_slot_wal_keep_size", "-1", Severity.WARNING),
-        ("max_slot_wal_keep_size", "512", Severity.WARNING),
+        ("max_slot_wal_keep_size", "32", Severity.WARNING),
         ("idle_replication_slot_timeout", "86400", Severity.WARNING),
         ("synchronous_commit", "remote_apply", Severity.CRITICAL),
         ("synchronous_commit", "local", Severity.CRITICAL),

@@ -45,7 +45,7 @@ LIVES = {
     "owner-after-upgrade": "begin a released; upgrade a; copy_database a",
     "new-cluster": "begin a; move_by_dump a; lose_segments a; destroy a; recover b; protect b",
     "machine-changes": "begin a; break_alerts a; jump_clock a; fill_disk a",
-    "disaster-during-commits": "begin a; destroy a busy=rows lag=S2,S3 lose=S1; recover b; protect b",
+    "disaster-during-commits": "begin a tuned; destroy a busy=rows lag=S2,S3 lose=S1; recover b tuned; protect b",
     "disaster-during-uploads": """
         begin a; off a busy=files lag=S1,S2,S3; boot a; destroy a busy=files lag=S2 lose=S1 snapshot
         recover b; protect b; return_store S1; failover c busy=files

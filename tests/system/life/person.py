@@ -33,6 +33,7 @@ from tests.system.life.world import MAX_WAIT_S, UP, Site, World
 
 _UP_AS_ADMIN = f"{UP} --admin {SUPERUSER}"
 _ARCHIVED_FILES = 1010  # --files-later restores a set of up to 1,000 files before the start
+_UNLOGGED_TABLE = "CREATE UNLOGGED TABLE sessions (id serial PRIMARY KEY)"
 _PITR_S = 1
 _FILES_KEPT_S = 61  # a prune keeps the versions of files from a minute before its oldest snapshot
 _IDLE_S = 20  # PostgreSQL writes a last record up to 15 s after a commit
@@ -80,6 +81,7 @@ class Person:
         three buckets that do not charge. With ``sftp``, S3 of those is an OpenSSH server.
 
         ``keeps``: the servers have threefold-sftp. ``versions``: the bucket that charges is the tutorial's, on MinIO.
+        ``tuned``: the application's role has synchronous_commit = off, and an unlogged table.
         """
         world, step = self._world, self._step
         world.switch.power_on()
@@ -93,7 +95,13 @@ class Person:
         wait = "forever" if step.has("forever") else f"{MAX_WAIT_S}s"
         world.init(site, f"--database {database} --name shop --files uploads={DISK}/uploads --max-wait {wait}")
         site.configure("retention", pitr=f"{_PITR_S}s", daily=0, weekly=0, monthly=0, grace="0s")
-        _require_start(site.threefold(_UP_AS_ADMIN))
+        up = _UP_AS_ADMIN
+        if step.has("tuned"):
+            site.application.sql(f"ALTER ROLE {SUPERUSER} SET synchronous_commit = off", _UNLOGGED_TABLE)
+            if (first := site.threefold(up)).code() != _REFUSED or "public.sessions" not in first.output:
+                world.fault("status", f"{first.log.name} does not ask about the unlogged table")
+            up += " --unlogged accept"
+        _require_start(site.threefold(up))
         if world.situation.is_recommended:
             store_steps.until_bundles(world)
 
@@ -281,6 +289,7 @@ class Person:
         ``to=N``: the time of the Nth last check. ``later``: with --files-later, which is killed when the application
         can start. ``sorts``: the machine sorts differently. ``interrupt=N``: a first attempt is killed at its Nth line.
         ``pin``: the newest pinned copy, if there is one. ``reuse=a``: with --reuse, in the folder of that site.
+        ``tuned``: it must name the unlogged table of `begin`.
         """
         world, step = self._world, self._step
         if step.value("reuse"):
@@ -306,6 +315,8 @@ class Person:
             moment = world.latest
             command = recovery.attempt(world, site, latest, moment)
         recovery.judge(world, site, command, moment)
+        if step.has("tuned") and "as accepted: public.sessions" not in command.output:
+            world.fault("recovery", f"{command.log.name} does not name the table that it has emptied")
 
     def _recover_in_place(self, site: Site) -> None:
         world, name = self._world, self._step.value("reuse")

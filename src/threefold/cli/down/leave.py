@@ -18,6 +18,7 @@ from threefold.cli.shared.protect_again import note_services
 from threefold.host.init.known_systems import note_released
 from threefold.host.postgres_setup.administrator import Administrator
 from threefold.host.postgres_setup.existing_primary import ExistingPrimary
+from threefold.host.postgres_setup.former_levels import READ_RECORD
 from threefold.host.systemd.unit_folder import units_of
 from threefold.host.up.leaving import primary_to_release, release_wait, released_by_manager, remove_services
 from threefold.host.up.restarts import RestartCallbacks
@@ -61,22 +62,25 @@ def leave(given: DownOptions, stop_servers: Callable[[], list[str]]) -> None:
 
 def _release(home: Home, primary: ExistingPrimary, given: DownOptions) -> tuple[dict[str, Any], Administrator | None]:
     """Take the wait back. Returns the JSON fields, and the administrator if one was needed."""
-    if (names := execute(released_by_manager(primary), given.output)) is not None:
+    names = execute(released_by_manager(primary), given.output)
+    if names is not None and not execute(primary.rows(READ_RECORD, primary.role), given.output):
         return {"released": False, "synchronous_standby_names": names}, None
     administrator = database.administrator(given.admin or superuser_of(home.folder), home, given.output)
     before, after = execute(release_wait(primary, administrator), given.output)
+    execute(administrator.restore_levels(primary), given.output)
     return {"released": before != after, "synchronous_standby_names": after}, administrator
 
 
 def _clean_primary(
     home: Home, primary: ExistingPrimary, given: DownOptions, administrator: Administrator | None
 ) -> tuple[dict[str, Any], list[str]]:
-    """Drop what was requested, and say what the primary is left with."""
+    """Drop the slot, and on request the role. Say what the primary is left with."""
     output, slot = given.output, primary_of(home.settings).slot
     dropped = {}
     if given.drop_slot or given.drop_role:
         administrator = administrator or database.administrator(given.admin or superuser_of(home.folder), home, output)
-        dropped["slot"] = given.drop_slot and execute(administrator.drop_slot(primary, slot), output)
+    if administrator is not None:
+        dropped["slot"] = execute(administrator.drop_slot(primary, slot), output)
     facts, lines = execute(database.after_stop(home, primary), output)  # it logs in with the role
     if administrator is not None and given.drop_role:
         dropped["role"] = execute(administrator.drop_role(primary), output)

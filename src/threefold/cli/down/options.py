@@ -21,8 +21,8 @@ class DownOptions(Options, work="run:down"):
     wait after [system] max_wait. Services are not stopped.
 
     [bold]To leave Threefold[/], add --release. It first takes the wait back, also while nothing of Threefold runs;
-    other synchronous standbys stay. It then removes the folder's services and timers, and stops the guard. The folder
-    and the stores are kept. See docs/howto/leave.md.
+    other synchronous standbys stay. It then removes the folder's services and timers, stops the guard, and drops the
+    replication slot. The folder and the stores are kept. See docs/howto/leave.md.
 
     [bold]On a machine that a recovery has replaced[/], add --retire. Its applications can then save nothing, also
     after a reboot, and the superuser can still read the data. It also removes the services and timers. On any other
@@ -34,7 +34,7 @@ class DownOptions(Options, work="run:down"):
 
     threefold down crm --release
 
-    threefold down crm --release --drop-slot --drop-role
+    threefold down crm --release --drop-role
 
     threefold down crm --retire
     """
@@ -45,7 +45,7 @@ class DownOptions(Options, work="run:down"):
         typer.Option("--release", help="Let the primary's saves return without Threefold, and remove the services."),
     ] = False
     drop_slot: Annotated[
-        bool, typer.Option("--drop-slot", help="With --release: drop the replication slot, which keeps WAL.")
+        bool, typer.Option("--drop-slot", help="With --release: also drop the slot in a cluster with a manager.")
     ] = False
     drop_role: Annotated[
         bool, typer.Option("--drop-role", help="With --release: drop Threefold's role and its lines in pg_hba.conf.")

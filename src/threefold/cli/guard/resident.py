@@ -29,6 +29,7 @@ from threefold.protect.guard.folder import DETACHED, GuardFolder, knowledge_from
 from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.knowledge import Knowledge
 from threefold.protect.guard.plan import GuardPlan
+from threefold.protect.guard.slot_relief import relieve_disk
 from threefold.protect.guard.watch import Guard, Order
 from threefold.protect.primary.active_site import HELD_GUARD_SESSION
 
@@ -72,7 +73,9 @@ class _Resident:
             asyncio.get_running_loop().add_signal_handler(number, self._stop.set)
         notify_ready()
         self._apply(self._plan)
-        tasks = [asyncio.create_task(each) for each in (self._stop.wait(), self._steps(), self._follow_settings())]
+        relief = relieve_disk(lambda: self._session, self._plan.slot, self._clock, log_event)
+        works = (self._stop.wait(), self._steps(), self._follow_settings(), relief)
+        tasks = [asyncio.create_task(work) for work in works]
         recording = asyncio.create_task(self._recorder.run())
         try:
             done, _ = await asyncio.wait([*tasks, recording], return_when=asyncio.FIRST_COMPLETED)

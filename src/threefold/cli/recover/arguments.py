@@ -47,6 +47,7 @@ def order_of(given: RecoverOptions) -> RecoveryOrder:
         wal_dir=given.wal_dir,
         reuse=given.reuse,
         accept_loss=given.accept_loss,
+        accepted=settings.system.accept,
         production=given.production,
         isolated=given.isolated or bool(given.only),
         databases=given.only or (),

@@ -116,7 +116,7 @@ async def _unprotected(home: Home, primary: ExistingPrimary) -> list[str]:
     slot = primary_of(home.settings).slot
     with suppress(ThreefoldError):
         manager, has_slot = await primary.manager(), await primary.has_slot(slot)
-    drop = escape(drop_slot(manager, slot)) if manager else f"threefold down {folder} --release --drop-slot"
+    drop = escape(drop_slot(manager, slot)) if manager else f"threefold down {folder} --release"
     role = guard_files(home.settings).role() if primary.dsn == configured_primary(home).dsn else None
     again = f"To protect them again:  {escape(protect_again(home.folder, is_managed=manager is not None))}"
     return [

@@ -42,12 +42,18 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.installation import systemd_runs
 from threefold.kernel.process.child_process import python_command, start_child, start_child_async
+from threefold.protect.applications.unlogged_table import UnloggedTable
 from threefold.protect.guard.guard_wiring import start_marks, stores_may_lack_commits
 from threefold.settings.home import Home
 from threefold.settings.home_folder import HomeFolder
 from threefold.settings.no_credentials import credential_warnings
 
 _TAKE_OVER_QUESTION: Final = "Type 'take over' to make this database production, or press Enter to leave it: "
+_UNLOGGED_QUESTION: Final = (
+    "  log     protect its rows; it is locked while PostgreSQL rewrites it\n"
+    "  accept  it is a cache, and may come back empty\n"
+    "Type 'log' or 'accept', or press Enter to stop: "
+)
 
 _POLL_S: Final = 0.5
 _SERVICES_QUESTION: Final = "Install the services now, so that Threefold survives a reboot? [Y/n] "
@@ -56,7 +62,7 @@ _SERVICES_QUESTION: Final = "Install the services now, so that Threefold survive
 def run_servers(home: Home, given: UpOptions, lock: HeldLock) -> ServiceOffer:
     """Run the folder's servers until `up` ends. Returns the installation of the services, which may still run."""
     output = given.output
-    terminal = UpTerminal(output, installs=given.service)
+    terminal = UpTerminal(output, installs=given.service, unlogged=given.unlogged)
     installer = ServiceOffer(home, output, requested=given.service)
     flow = partial(bring_up, reports=terminal.reports, new_store=given.new_store, offer_services=installer.offer)
     existing = None
@@ -182,11 +188,12 @@ class UpTerminal:
 
     features = FEATURES
 
-    def __init__(self, output: Output, *, installs: bool = False) -> None:
-        """Print to ``output``. ``installs`` says that --service was given."""
+    def __init__(self, output: Output, *, installs: bool = False, unlogged: str | None = None) -> None:
+        """Print to ``output``. ``installs`` says that --service was given, and ``unlogged`` is that option."""
         self.reports = RestartCallbacks(self._warn, output.note)
         self._output = output
         self._installs = installs and systemd_runs()
+        self._unlogged = unlogged
         self._findings = CheckFindings(output)
 
     def _warn(self, text: str) -> None:
@@ -209,6 +216,12 @@ class UpTerminal:
             return False
         self._warn(situation)
         return await answer_to(_TAKE_OVER_QUESTION) == "take over"
+
+    async def choose_for(self, table: UnloggedTable) -> str | None:
+        if self._unlogged or not may_ask(self._output):
+            return self._unlogged
+        self._warn(f"the table {table} is unlogged, so a recovery gives it empty")
+        return await answer_to(_UNLOGGED_QUESTION)
 
     async def start_console(self, stack: Stack) -> None:
         await UpConsole(stack, self._output).start()

@@ -1,6 +1,6 @@
 """The options and the help of `threefold up`."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import typer
 
@@ -74,6 +74,10 @@ class UpOptions(Options, work="run:up"):
             "other server then stops confirming saves.",
         ),
     ] = False
+    unlogged: Annotated[
+        Literal["log", "accept"] | None,
+        typer.Option(help="At the first start: make all unlogged tables logged, or accept them as caches."),
+    ] = None
     agent: Annotated[
         list[str] | None,
         typer.Option(

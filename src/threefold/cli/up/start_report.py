@@ -176,11 +176,6 @@ def _is_replaced(status: SystemStatus | ThreefoldError, home: Home) -> bool:
 
 def _running(home: Home, last: LastStep, *, waits: bool, as_services: bool) -> Iterator[str]:
     """The lines after the measured state."""
-    if last.slot_statements:
-        size = "" if last.slot_limit else ", with half of its free space"
-        yield "[yellow]A long outage can fill the primary's disk with WAL.[/]"
-        yield f"To limit that, run as a superuser{size}:"
-        yield from (*(f"  {escape(statement)}" for statement in last.slot_statements), "")
     if last.manager and last.steps:
         yield f"[bold yellow]One step is left.[/] To make saves wait for Threefold, tell {last.manager.tool}:"
         yield from (f"  {escape(step)}" for step in last.steps)

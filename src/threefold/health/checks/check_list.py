@@ -35,6 +35,7 @@ from threefold.health.checks.context import Context
 from threefold.health.checks.job_checks import JobChecks
 from threefold.health.health_feature import HealthFeatures, with_inserted
 from threefold.kernel.output.finding import Finding, Severity
+from threefold.protect.applications import unlogged_table
 from threefold.protect.reports.check_results import DAY_S, HOUR_S, LOCAL_S, MINUTE_S, Check, FindingKind, InStatus
 from threefold.protect.reports.line_report import TOO_SLOW
 from threefold.protect.reports.survival import REDUCED
@@ -156,7 +157,7 @@ def _of_primary(context: Context) -> list[Check]:
             question="a database has unlogged tables",
             run=partial(unlogged.check_databases, context),
             kinds={
-                unlogged.KIND: FindingKind(
+                unlogged_table.KIND: FindingKind(
                     "A recovery gives this table empty. More than three in a database share one finding.",
                     "DATABASE/TABLE",
                 )

@@ -10,6 +10,7 @@ from typing import Final
 from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.output.words import duration, size
+from threefold.postgres.server.wal_room import left_for_slot
 
 NOTICE: Final = timedelta(days=14)
 ROLE: Final = "role"
@@ -79,14 +80,16 @@ def of_certificate(whose: str, ends: datetime, now: datetime) -> Finding | None:
 
 
 def room_text(outlook: PrimaryOutlook, own_slot: str) -> str:
-    """Say for how long the primary can keep the WAL that the stores lack."""
+    """Say for how long the primary can keep the WAL that the stores lack, until it or the guard gives the slot up."""
     slot = next((each for each in outlook.slots if each.name == own_slot), None)
     if slot is None:
         return ""
     if (room := outlook.room(slot)) is None:
         daily = f", on average by {size(outlook.wal_per_second * 86400)} a day" if outlook.wal_per_second else ""
         return f"The primary's pg_wal grows without a limit meanwhile{daily}: watch its disk."
-    then = "its disk is full" if room != slot.safe else "the protection needs a new snapshot"
+    if outlook.free is not None:
+        room = min(room, left_for_slot(slot.retained, outlook.free, outlook.max_wal_bytes))
+    then = "the protection needs a new snapshot"
     return f"The primary has room for {size(max(room, 0))} more WAL{_lasting(outlook, room)}; then {then}."
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shutil
 import ssl
 from collections.abc import Mapping
 from contextlib import suppress
@@ -20,7 +19,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.hosts import primary_dsn
 from threefold.postgres.login_refusal import RefusalKind, is_refusal, refusal_of
 from threefold.postgres.replication.connection import ReplicationLink
-from threefold.postgres.server.pid_file import read_pid_file
+from threefold.postgres.server.wal_room import read_free_bytes
 from threefold.postgres.sql import read_only_session
 from threefold.protect.primary.active_site import PrimaryAddress
 
@@ -33,9 +32,7 @@ SELECT current_user AS role, pg_size_bytes(current_setting('max_wal_size'))::flo
        (SELECT (wal_bytes / greatest(extract(epoch FROM now() - stats_reset), 60))::float8 FROM pg_stat_wal) AS rate,
        (SELECT coalesce(json_agg(json_build_array(slot_name, active, (pg_current_wal_lsn() - restart_lsn)::float8,
                                                   safe_wal_size)), '[]')
-          FROM pg_replication_slots WHERE restart_lsn IS NOT NULL AND NOT pg_is_in_recovery()) AS slots,
-       CASE WHEN pg_has_role('pg_read_all_settings', 'USAGE') THEN current_setting('data_directory') END AS folder,
-       floor(extract(epoch FROM pg_postmaster_start_time()))::int8 AS started
+          FROM pg_replication_slots WHERE restart_lsn IS NOT NULL AND NOT pg_is_in_recovery()) AS slots
 """
 
 
@@ -73,7 +70,7 @@ async def read_primary_outlook(dsn: str, timeout_s: float) -> PrimaryOutlook:
     """
     async with read_only_session(dsn, application_name=_SESSION, timeout_s=timeout_s) as link:
         (row,) = await link.rows(_OUTLOOK)
-    free = await asyncio.to_thread(_free_bytes, row["folder"], row["started"]) if row["folder"] else None
+        free = await read_free_bytes(link)
     slots = [Slot(*each) for each in row["slots"]]
     return PrimaryOutlook(
         role=row["role"],
@@ -117,17 +114,6 @@ def _concerns_only_observer(error: ThreefoldError, *, elsewhere: bool) -> bool:
     refusal = refusal_of(error)
     kind = refusal.kind if refusal else None
     return kind is RefusalKind.NO_PASSWORD or (elsewhere and kind is RefusalKind.NO_HBA_LINE)
-
-
-def _free_bytes(folder: str, started: int) -> float | None:
-    """Return the free space for the primary's pg_wal, or None unless the primary runs on this machine.
-
-    It does if postmaster.pid in the data ``folder`` has the server's start time, ``started``.
-    """
-    with suppress(OSError, ValueError):
-        if abs(int(read_pid_file(Path(folder)).started) - started) <= 1:
-            return shutil.disk_usage(Path(folder, "pg_wal")).free
-    return None
 
 
 def _of_connection(dsn: str) -> dict[str, str | Path]:

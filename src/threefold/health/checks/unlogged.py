@@ -12,16 +12,13 @@ from threefold.kernel.output.finding import Finding, Severity, Trait
 from threefold.postgres.login_refusal import is_refusal
 from threefold.postgres.sql import read_only_session
 from threefold.protect.applications.acceptance import accept_hint, accepts
+from threefold.protect.applications.unlogged_table import TABLES, UnloggedTable, id_of_database
 
-KIND: Final = "unlogged-tables"
 _MAX_NAMED: Final = 3
-_DATABASES: Final = """
+DATABASES: Final = """
 SELECT datname, has_database_privilege(oid, 'CONNECT') AS is_open FROM pg_database
  WHERE datallowconn AND NOT datistemplate ORDER BY 1
 """
-_TABLES: Final = (
-    "SELECT oid::regclass::text AS name FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1"
-)
 
 
 async def check_databases(context: Context) -> list[Finding]:
@@ -31,15 +28,17 @@ async def check_databases(context: Context) -> list[Finding]:
     # The alert needs two looks: an import often has such a table for a short time.
     delay_s = 1.5 * context.settings.alerts.refresh.total_seconds()
     async with read_only_session(dsn, timeout_s=context.timeout_s) as sql:
-        databases = {row["datname"]: row["is_open"] for row in await sql.rows(_DATABASES)}
+        databases = {row["datname"]: row["is_open"] for row in await sql.rows(DATABASES)}
     for database, is_open in databases.items():
-        unknown = Finding(_id_of(database), Severity.UNKNOWN, "")  # the check `applications` reports a closed one
+        unknown = Finding(
+            id_of_database(database), Severity.UNKNOWN, ""
+        )  # the check `applications` reports a closed one
         if not is_open:
             found.append(unknown)
             continue
         try:
             async with read_only_session(dsn, dbname=database, timeout_s=context.timeout_s) as sql:
-                tables = [row["name"] for row in await sql.rows(_TABLES)]
+                tables = sorted(row["name"] for row in await sql.rows(TABLES))
         except ThreefoldError as error:
             is_expected = is_refusal(error) or accepts(context.accepted(), unknown)
             found.append(unknown if is_expected else replace(unknown, cause=f"database {database}: {error.message}"))
@@ -67,7 +66,7 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
 
     single = {
         each: finding(
-            f"{_id_of(database)}/{each}",
+            UnloggedTable(database, each).id,
             f"table {each} in database {database} is unlogged",
             f"ALTER TABLE {each} SET LOGGED",
         )
@@ -79,9 +78,4 @@ def of_tables(database: str, tables: Sequence[str], accepted: Collection[str], d
         return [*(single[table] for table in new), *known]
     cause = f"{len(new)} tables in database {database} are unlogged ({', '.join(new[:_MAX_NAMED])}, ...)"
     repair = f"ALTER TABLE {new[0]} SET LOGGED, and likewise the others, which psql's \\dt+ *.* shows as unlogged"
-    return [finding(_id_of(database), cause, repair), *known]
-
-
-def _id_of(database: str) -> str:
-    """Return the id for a database. A slash in its name would put it below another database's id."""
-    return f"{KIND}/{database.replace('/', '%2F')}"
+    return [finding(id_of_database(database), cause, repair), *known]

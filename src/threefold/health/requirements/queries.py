@@ -18,6 +18,7 @@ from threefold.postgres import hosts, maintenance
 from threefold.postgres.known_build import require_known_server
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import admits, misplaced_grants, rules_database
+from threefold.postgres.server.wal_room import read_free_bytes
 from threefold.postgres.sql import Row, SqlLink, read_only_session
 from threefold.protect.applications.recognition import application_in
 from threefold.protect.primary.active_site import RESERVE_SESSION
@@ -73,6 +74,7 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             databases=await _databases(dsn, sql),
             tablespaces=await _tablespaces(sql),
             size_bytes=await _size(sql),
+            free_bytes=await read_free_bytes(sql),
             pooled=sql.pooled,
             reads_rules=await rules_database(dsn, "threefold check") is not None,
             misplaced_grants=await misplaced_grants(dsn, "threefold check"),

@@ -29,6 +29,7 @@ from threefold.kernel.output.finding import Finding, Severity, Trait, slug
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS
+from threefold.postgres.server.wal_room import MIN_LIMIT_MB, slot_limit
 from threefold.protect.primary import manager_advice as advice
 from threefold.protect.primary.agent_links import agent_command
 from threefold.protect.primary.cluster_manager import Tool, is_ours
@@ -381,22 +382,28 @@ def _slot_and_link(facts: Facts) -> Iterator[Finding]:
         yield _set(facts, name, Severity.WARNING, f"{timeout_ms} ms: a short delay ends the stream", "60s")
     else:
         yield Finding(slug(name), Severity.OK, f"{timeout_ms // 1000} s", subject=name)
-    name = "max_slot_wal_keep_size"
-    keep_mb = int(facts.settings["max_slot_wal_keep_size"])
-    if keep_mb < 0:
-        cause = "no limit: while Threefold is down, WAL fills the primary's disk; choose a size that it can spare"
-        yield _set(facts, name, Severity.WARNING, cause, "50GB")
-    elif keep_mb < _MIN_SLOT_KEEP_MB:
-        cause = f"{keep_mb} MB: after a short outage of Threefold the slot is lost, and protect takes a new snapshot"
-        yield _set(facts, name, Severity.WARNING, cause, "50GB")
-    else:
-        yield Finding(
-            slug(name), Severity.OK, f"at most {keep_mb // 1024} GB of WAL are kept for Threefold", subject=name
-        )
+    yield _slot_limit(facts)
     name = "idle_replication_slot_timeout"
     if facts.settings.get(name, "0") != "0":
         cause = "after an outage of Threefold of this length the slot is lost, and protect takes a new snapshot"
         yield _set(facts, name, Severity.WARNING, cause, "0")
+
+
+def _slot_limit(facts: Facts) -> Finding:
+    """Check max_slot_wal_keep_size. A small limit is a fault only if the disk has room for more than twice as much."""
+    name = "max_slot_wal_keep_size"
+    keep_mb = int(facts.settings[name])
+    affordable_mb = max((facts.free_bytes or 0) // 4 // 2**20, MIN_LIMIT_MB)
+    if keep_mb < 0:
+        cause = "no limit: while Threefold is down, WAL fills the primary's disk"
+    elif keep_mb < min(_MIN_SLOT_KEEP_MB, affordable_mb):
+        cause = f"{keep_mb} MB: after a short outage of Threefold the slot is lost, and protect takes a new snapshot"
+    else:
+        kept = f"{keep_mb} MB" if keep_mb < _MIN_SLOT_KEEP_MB else f"{keep_mb // 1024} GB"
+        return Finding(slug(name), Severity.OK, f"at most {kept} of WAL are kept for Threefold", subject=name)
+    if facts.free_bytes is None:
+        return _set(facts, name, Severity.WARNING, f"{cause}; as SIZE, choose half of the free space", "SIZE")
+    return _set(facts, name, Severity.WARNING, cause, slot_limit(facts.free_bytes))
 
 
 def _pending(facts: Facts) -> Iterator[Finding]:

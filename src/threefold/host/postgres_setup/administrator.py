@@ -1,6 +1,7 @@
 """Changes an existing primary on request, with a superuser's login that stays in this process's memory.
 
-On a node of Patroni or CloudNativePG it only prepares the role, which the replicas receive. The rest is the manager's.
+On a node of Patroni or CloudNativePG it changes only roles and databases, which the replicas receive.
+The rest is the manager's.
 
 `lacking_grants` finds the rights that the role lacks for queries: those for the files of rows, and those that feed a
 desk. The role gets SELECT on exactly the columns that the queries read. It can read them through a base backup anyway.
@@ -10,12 +11,13 @@ Such a right does not keep a migration from changing or dropping a column, as a 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import pwd
 import shlex
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from textwrap import shorten
 from typing import Any, Final
@@ -25,8 +27,9 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 from psycopg.rows import dict_row
 
-from threefold.host.postgres_setup import primary_steps
+from threefold.host.postgres_setup import former_levels, primary_steps
 from threefold.host.postgres_setup.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
+from threefold.host.postgres_setup.former_levels import FormerLevel
 from threefold.host.postgres_setup.primary_steps import (
     CommitSettings,
     Rights,
@@ -37,16 +40,19 @@ from threefold.host.postgres_setup.primary_steps import (
 )
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
-from threefold.kernel.output.sql_text import identifier
+from threefold.kernel.output.sql_text import identifier, literal
+from threefold.kernel.parsing.json_records import from_json
 from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
 from threefold.postgres.login_refusal import RefusalKind, read_refusal
+from threefold.postgres.server import wal_room
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.known_applications import Application, presets
+from threefold.protect.applications.unlogged_table import UnloggedTable
 from threefold.protect.primary.cluster_manager import SIGNS_QUERY, Manager, Tool, recognise
-from threefold.protect.primary.commit_rules import wanted_standby_names
+from threefold.protect.primary.commit_rules import canonical, wanted_standby_names
 from threefold.protect.primary.manager_advice import RELOAD, admit, change, drop_slot, released_names
 from threefold.protect.primary.primary_facts import STARTED_SQL
 from threefold.storage.vault.server_record import grant_rules, revoke_rules
@@ -61,6 +67,7 @@ SET default_transaction_read_only = off
 """
 _RELOAD_POLLS: Final = 100
 _POLL_S: Final = 0.1
+_POLLS_PER_NOTE: Final = 300
 _SIGNAL_S: Final = 0.5  # pg_reload_conf() only signals the postmaster, and logins may be under way
 _ROLE_USE: Final = """
 SELECT rolsuper AS is_superuser,
@@ -136,6 +143,7 @@ class Administrator:
                 "--admin contains a password, which all users of this machine can see",
                 hint="omit it: it is asked for, or read from PGPASSWORD or ~/.pgpass",
             )
+        self.login = login
         self.name = str(self._given.get("user") or "postgres")
         self.password = os.environ.get("PGPASSWORD")
         self._clock = clock
@@ -252,7 +260,49 @@ class Administrator:
             changes = wait_settings(commits, agents, sync=sync, manager=manager)
             if manager is not None:
                 raise Refused(f"{manager.tool} owns the settings of this server", hint=change(manager, changes))
+            if former_levels.LEVEL in changes:
+                (row,) = await _rows(connection, former_levels.OF_SERVER)
+                await _remember(connection, primary, [FormerLevel(row["value"], is_of_server=True)])
             await self._set(connection, changes)
+
+    async def reset_levels(self, primary: ExistingPrimary) -> None:
+        """Remove each synchronous_commit of a role or a database that lets commits return early. Raises Refused."""
+        async with self._session(primary) as connection:
+            rows = await _rows(connection, former_levels.OVERRIDES)
+            if levels := [FormerLevel(**row) for row in rows if canonical(row["value"]) in {"off", "local"}]:
+                await _remember(connection, primary, levels)
+                await self._apply(connection, [level.override.reset for level in levels])
+                await self._clock.sleep(former_levels.LOGIN_S)
+
+    async def end_former_sessions(self, primary: ExistingPrimary, note: Callable[[str], None]) -> None:
+        """End the sessions that still have a value which `reset_levels` has removed. Raises Refused.
+
+        Each ends between two transactions, however long that takes, so that no work is rolled back.
+        """
+        async with self._session(primary) as connection:
+            levels = json.dumps([asdict(level) for level in await _former_levels(connection, primary)])
+            polls = 0
+            while sessions := await _rows(connection, former_levels.END_SESSIONS, primary.role, levels):
+                if polls == 0:
+                    note("ending the sessions whose saves do not wait, each between two transactions")
+                elif polls % _POLLS_PER_NOTE == 0:
+                    pid = sessions[0]["pid"]
+                    note(f"still waiting for a transaction of the role {sessions[0]['usename']}")
+                    note(f"to roll it back, run as a superuser: SELECT pg_terminate_backend({pid});")
+                polls += 1
+                await self._clock.sleep(_POLL_S)
+
+    async def restore_levels(self, primary: ExistingPrimary) -> None:
+        """Put back the values of synchronous_commit that were replaced, unless newer ones exist. Raises Refused."""
+        async with self._session(primary) as connection:
+            levels = await _former_levels(connection, primary)
+            for level in levels:
+                if level.is_of_server:
+                    await self._apply(connection, [level.restoration, RELOAD])
+                elif await _rows(connection, former_levels.IS_VACANT, level.role, level.database):
+                    await self._apply(connection, [level.restoration])
+            if levels:
+                await _rows(connection, f"ALTER ROLE {identifier(primary.role)} RESET {former_levels.RECORD}")
 
     async def release(self, primary: ExistingPrimary) -> tuple[str, str]:
         """Let commits return without Threefold. Returns synchronous_standby_names before and afterwards."""
@@ -312,20 +362,34 @@ class Administrator:
             return was_retired
 
     async def limit_slots(self, primary: ExistingPrimary) -> None:
-        """Set max_slot_wal_keep_size from the free space of the WAL's disk, if it is unlimited. Raises Refused."""
+        """Measure the WAL's disk, and set max_slot_wal_keep_size from that if it is unlimited. Raises Refused.
+
+        The measurement is recorded for a guard that cannot see the disk, unless the tables grow on another one.
+        """
         async with self._session(primary) as connection:
-            room = primary_steps.SlotRoom.of((await _rows(connection, primary_steps.QUERY))[0])
-            if not room.unlimited or await _manager(connection):
-                return
             await _rows(connection, "BEGIN; CREATE TEMPORARY TABLE df (line text)")
-            await _rows(connection, "COPY pg_temp.df FROM PROGRAM 'LC_ALL=C df -Pk pg_wal/'")
+            await _rows(connection, "COPY pg_temp.df FROM PROGRAM 'LC_ALL=C df -Pk base/ pg_wal/'")
             lines = [row["line"] for row in await _rows(connection, "TABLE pg_temp.df")]
             await _rows(connection, "ROLLBACK")
             try:
-                limit = room.limit(primary_steps.free_bytes(lines))
+                free = primary_steps.free_bytes(lines)
             except ValueError as error:
                 raise Refused(f"cannot measure the primary's free space: {error}") from None
-            await self._apply(connection, setting_statements({primary_steps.NAME: limit}))
+            capacity = "DEFAULT"
+            if len({line.rpartition("% ")[2] for line in lines[1:]}) == 1:  # the mount points
+                capacity = free + (await _rows(connection, wal_room.USED))[0]["used"]
+            statements = [f"ALTER ROLE {identifier(primary.role)} SET {wal_room.CAPACITY} = {capacity};"]
+            (slots,) = await _rows(connection, primary_steps.QUERY)
+            if slots["unlimited"]:
+                statements += setting_statements({primary_steps.NAME: wal_room.slot_limit(free, slots["kept"])})
+            await self._apply(connection, statements)
+
+    async def make_logged(self, primary: ExistingPrimary, table: UnloggedTable) -> None:
+        """Let PostgreSQL write WAL for a table. It is locked while that rewrites it. Raises Refused, Unavailable."""
+        async with self._session(primary, table.database) as connection:
+            self._note(f"in database {table.database}:")
+            await _rows(connection, "SET statement_timeout = 0; SET lock_timeout = '10s'")
+            await self._apply(connection, [f"ALTER TABLE {table.name} SET LOGGED;"])
 
     async def drop_slot(self, primary: ExistingPrimary, slot: str) -> bool:
         """Drop the DRaaS server's slot, and return whether it existed. Raises Refused while a server uses it."""
@@ -556,6 +620,19 @@ async def _rights(connection: _Connection, primary: ExistingPrimary) -> Rights:
 
 async def _commits(connection: _Connection) -> CommitSettings:
     return commits_of((await _rows(connection, COMMITS))[0])
+
+
+async def _former_levels(connection: _Connection, primary: ExistingPrimary) -> list[FormerLevel]:
+    rows = await _rows(connection, former_levels.READ_RECORD, primary.role)
+    return [from_json(FormerLevel, level) for row in rows for level in json.loads(row["option_value"])]
+
+
+async def _remember(connection: _Connection, primary: ExistingPrimary, new: Sequence[FormerLevel]) -> None:
+    """Record the ``new`` values, and the earlier ones that they do not replace."""
+    levels = (*await _former_levels(connection, primary), *new)
+    newest = {(level.is_of_server, level.role, level.database): asdict(level) for level in levels}
+    value = literal(json.dumps(list(newest.values())))
+    await _rows(connection, f"ALTER ROLE {identifier(primary.role)} SET {former_levels.RECORD} = {value}")
 
 
 async def _manager(connection: _Connection) -> Manager | None:

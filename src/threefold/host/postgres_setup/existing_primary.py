@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import shutil
 import socket
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -16,12 +15,10 @@ import psutil
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.health.requirements.nodes import manager_in
-from threefold.host.postgres_setup import primary_steps
 from threefold.host.postgres_setup.primary_steps import CommitSettings, Rights
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.installation import in_image
-from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.conninfo import database_name
 from threefold.postgres.login_refusal import SOCKET, access_line, is_by_access_rule, is_refusal, refusal_of
 from threefold.postgres.replication.connection import ReplicationLink
@@ -116,8 +113,7 @@ class ExistingPrimary:
 
     async def commits(self) -> CommitSettings:
         """Ask the primary which standbys its commits wait for, and which confirm. Raises ThreefoldError."""
-        async with read_only_session(self.dsn, application_name=_NAME) as sql:
-            return commits_of((await sql.rows(COMMITS))[0])
+        return commits_of((await self.rows(COMMITS))[0])
 
     async def manager(self) -> Manager | None:
         """Return the cluster manager, such as Patroni, that runs the primary, or None. Raises ThreefoldError."""
@@ -145,20 +141,12 @@ class ExistingPrimary:
 
     async def has_slot(self, slot: str) -> bool:
         """Ask the primary whether it has this replication slot. Raises ThreefoldError."""
-        async with read_only_session(self.dsn, application_name=_NAME) as sql:
-            return bool(await sql.rows("SELECT 1 FROM pg_replication_slots WHERE slot_name = %s", slot))
+        return bool(await self.rows("SELECT 1 FROM pg_replication_slots WHERE slot_name = %s", slot))
 
-    async def proposed_slot_limit(self) -> str | None:
-        """Propose max_slot_wal_keep_size: None if it is set, "" if its disk is not visible. Raises ThreefoldError."""
-        async with read_only_session(self.dsn, application_name=_NAME) as sql:
-            room = primary_steps.SlotRoom.of((await sql.rows(primary_steps.QUERY))[0])
-        if not room.unlimited:
-            return None
-        host = self.parameters.get("host", "")
-        with suppress(OSError):
-            if host[:1] in {"", "/"} or is_loopback(host):
-                return room.limit(shutil.disk_usage(Path(room.folder, "pg_wal")).free)
-        return ""
+    async def rows(self, query: str, *values: object, database: str | None = None) -> list[dict[str, Any]]:
+        """Run a query in a database, or else in that for questions about the server. Raises ThreefoldError."""
+        async with read_only_session(self.dsn, dbname=database, application_name=_NAME) as sql:
+            return await sql.rows(query, *values)
 
     async def until_confirming(
         self, standbys: Collection[str], clock: Clock, note: Callable[[str], None]

@@ -4,7 +4,7 @@ Commits hang while a standby in ``synchronous_standby_names`` is absent. So that
 standbys in it keep their meaning: a value that cannot express both is never proposed. For a cluster of Patroni or
 CloudNativePG, protect/primary/manager_advice.py chooses the value.
 
-`SlotRoom` chooses max_slot_wal_keep_size for a primary whose commits go on while the stores are away. The slot then
+`QUERY` prepares max_slot_wal_keep_size for a primary whose commits go on while the stores are away. The slot then
 keeps all new WAL. Without a limit, a long outage fills the disk and stops PostgreSQL.
 """
 
@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final
 
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.sql_text import identifier, literal
@@ -29,10 +29,9 @@ from threefold.storage.vault.server_record import grant_rules
 
 NAME: Final = "max_slot_wal_keep_size"
 QUERY: Final = """
-SELECT current_setting('max_slot_wal_keep_size') = '-1' AS unlimited, current_setting('data_directory') AS folder,
+SELECT current_setting('max_slot_wal_keep_size') = '-1' AS unlimited,
        (SELECT coalesce(max(pg_current_wal_lsn() - restart_lsn), 0)::bigint FROM pg_replication_slots) AS kept
 """
-_MIN_MB: Final = 64
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,24 +146,6 @@ def release_refusal(manager: Manager, names: str) -> Refused:
 
 def setting_statements(changes: dict[str, str]) -> list[str]:
     return [*(f"ALTER SYSTEM SET {name} = {literal(value)};" for name, value in changes.items()), RELOAD]
-
-
-@dataclass(frozen=True, slots=True)
-class SlotRoom:
-    """The answer to `QUERY`. ``kept``: the bytes of WAL that the slots keep now. ``folder``: the data folder."""
-
-    unlimited: bool
-    folder: str
-    kept: int
-
-    @classmethod
-    def of(cls, row: dict[str, Any]) -> SlotRoom:
-        return cls(row["unlimited"], row["folder"], row["kept"])
-
-    def limit(self, free: int) -> str:
-        """Allow half of the free bytes beyond what is kept now, so that the slots of other programs stay valid."""
-        megabytes = max(-(-self.kept // 2**20) + free // 2 // 2**20, _MIN_MB)
-        return f"{megabytes // 1024}GB" if free >= 20 * 2**30 else f"{megabytes}MB"
 
 
 def free_bytes(df_lines: list[str]) -> int:

@@ -47,6 +47,7 @@ from threefold.host.up.job_schedule import Schedule
 from threefold.host.up.production_check import ProductionCheck
 from threefold.host.up.restarts import beside, with_hint
 from threefold.host.up.stack import Stack
+from threefold.host.up.unlogged_choice import decide_tables, undecided_tables
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.output.notes import Detail
@@ -55,6 +56,7 @@ from threefold.kernel.process.planned import SetUpMark
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.hosts import has_several
 from threefold.protect.applications.recognition import recognise
+from threefold.protect.applications.unlogged_table import UnloggedTable
 from threefold.protect.components import primary_of
 from threefold.protect.files.wiring.files_rows import references_by_database
 from threefold.protect.primary import manager_advice as advice
@@ -76,20 +78,13 @@ _POLL_S: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class LastStep:
-    """What is left to make commits wait: ``statements`` for a superuser, or ``steps`` in the ``manager``.
-
-    ``slot_limit``: the proposal for max_slot_wal_keep_size, empty if the free space is unknown. None: nothing is left.
-    """
+    """What is left to make commits wait: ``statements`` for a superuser, or ``steps`` in the ``manager``."""
 
     statements: Sequence[str] = ()
     manager: Manager | None = None
     steps: Sequence[str] = ()
     note: str = ""
-    slot_limit: str | None = None
-
-    @property
-    def slot_statements(self) -> list[str]:
-        return [] if self.slot_limit is None else setting_statements({primary_steps.NAME: self.slot_limit or "10GB"})
+    slot_statements: Sequence[str] = ()  # what `check` has advised for max_slot_wal_keep_size
 
     @property
     def is_open(self) -> bool:
@@ -118,6 +113,9 @@ class ExistingPrimaryDialogue(UpDialogue, Protocol):
     def add_findings(self, findings: Sequence[Mapping[str, Any]], *, refuses: bool) -> None:
         """Take the faults of `threefold check --json`. With ``refuses``, no report follows."""
 
+    async def choose_for(self, table: UnloggedTable) -> str | None:
+        """Return the person's choice for an unlogged table, "log" or "accept". None if nobody chooses."""
+
     async def show_console(self, stack: Stack) -> None:
         """Wait for the console, and say how to open it."""
 
@@ -140,6 +138,7 @@ class ExistingPrimarySteps:
         self._administrator = administrator
         self._clock = SystemClock()
         self._has_two_stores = False
+        self._slot_statements: list[str] = []
 
     def announce_stores(self, stack: Stack) -> None:
         home = stack.home
@@ -173,6 +172,7 @@ class ExistingPrimarySteps:
                 await self._until_successor_is_led(stack, production)
                 return
             if is_first:
+                await self._decide_unlogged(stack)
                 await self._check(stack, refuse=True)
             await self._start_servers(stack)
             if not is_first:
@@ -262,6 +262,15 @@ class ExistingPrimarySteps:
             await self._until_led(production)
         finally:
             await cancel_and_wait(checking)
+
+    async def _decide_unlogged(self, stack: Stack) -> None:
+        """Let a person or --unlogged decide about each unlogged table, unless the system was protected before."""
+        if self._request.must_protect or successor.is_recovered(self._home.settings):
+            return
+        tables = await undecided_tables(self._home, self.primary)
+        if tables and not await _has_log(stack):
+            await decide_tables(self._home, self.primary, self._administrator, tables, self._dialogue.choose_for)
+            stack.home = self._home = Home.at(self._home.folder)
 
     async def _refuse_lone_store(self) -> None:
         settings = self._home.settings
@@ -376,10 +385,16 @@ class ExistingPrimarySteps:
         ignored = {*ignored, site_stores.SUBJECT}  # the list of what is still to do has it
         if not await self.primary.waits_for_us():  # the last step includes the slot
             ignored = {*ignored, SLOT}
-        if self._home.settings.system.max_wait is not None and await self._is_plain_and_unlimited():
-            ignored = {*ignored, primary_steps.NAME}  # the last step sets it, or shows how
+        if self._administrator is not None and self._home.settings.system.max_wait is not None:
+            with suppress(ThreefoldError):
+                if await self.primary.manager() is None:  # the last step sets it
+                    ignored = {*ignored, primary_steps.NAME}
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
+        remedies = [found["remedy"] for found in findings if found["name"] == primary_steps.NAME]
+        self._slot_statements = "".join(remedies).splitlines()
         failed = [each["name"] for each in findings if each["level"] == "failed" and each["required"]]
+        if self._administrator is not None and not failed:  # the last step resets the values of roles and databases
+            findings = [found for found in findings if not found["id"].startswith("synchronous-commit/")]
         # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.
         if any(name.startswith(OF_A_STORE) for name in failed) and refuse and await _has_log(stack):
             failed = [name for name in failed if not name.startswith(OF_A_STORE)]
@@ -389,11 +404,6 @@ class ExistingPrimarySteps:
                 f"not ready to protect; failed checks: {', '.join(failed)}",
                 hint="follow the instructions above, then start `threefold up` again",
             )
-
-    async def _is_plain_and_unlimited(self) -> bool:
-        with suppress(ThreefoldError):
-            return await self.primary.manager() is None and await self.primary.proposed_slot_limit() is not None
-        return False
 
     async def _start_servers(self, stack: Stack) -> None:
         if self.began:
@@ -435,39 +445,38 @@ class ExistingPrimarySteps:
         changes, manager = {}, None
         try:
             manager = await self.primary.manager()
+            if self._administrator is not None:
+                await self._administrator.reset_levels(self.primary)
+                commits = await self.primary.commits()  # a role's value may have hidden that of the server
             changes = wait_settings(commits, agents, sync=sync, manager=manager)
             if changes and self._administrator is not None and manager is None:
                 self._reports.note("making saves wait")
                 await self._administrator.make_commits_wait(self.primary, standbys, agents, sync=sync)
                 changes = {}
+            if self._administrator is not None:
+                await self._administrator.end_former_sessions(self.primary, self._reports.note)
         except ThreefoldError as error:
             if self._request.must_protect and not commits.awaited:
                 raise
             self._reports.warn(with_hint(error))
-        limit = await self._limit_slots() if manager is None else None
+        administrator = self._administrator
         self._administrator = None
         if manager is None:
-            return LastStep(setting_statements(changes) if changes else (), slot_limit=limit)
+            if administrator is not None and settings.system.max_wait is not None:
+                await self._limit_slots(administrator)
+            return LastStep(setting_statements(changes) if changes else (), slot_statements=self._slot_statements)
         if not changes:
             return LastStep(manager=manager)
         steps = advice.change(manager, changes, slot=primary_of(settings).slot)
         note = advice.replaced_standbys(manager, commits.names, changes.get(advice.NAMES, commits.names))
         return LastStep(manager=manager, steps=steps.splitlines(), note=note)
 
-    async def _limit_slots(self) -> str | None:
-        """Limit the WAL that the slot keeps while commits go on without the stores. Returns a proposal that is left."""
-        if self._home.settings.system.max_wait is None:
-            return None
-        proposal = None
+    async def _limit_slots(self, administrator: Administrator) -> None:
+        """Limit the WAL that the slot keeps while commits go on without the stores. A failure is a warning."""
         try:
-            proposal = await self.primary.proposed_slot_limit()
-            if proposal is not None and self._administrator is not None:
-                self._reports.note(Detail("limiting the WAL that the primary keeps during an outage"))
-                await self._administrator.limit_slots(self.primary)
-                return None
+            await administrator.limit_slots(self.primary)
         except ThreefoldError as error:
             self._reports.warn(with_hint(error))
-        return proposal
 
     async def _report(
         self, stack: Stack, due: dict[str, datetime], last: LastStep, services: Sequence[str] = ()
@@ -525,7 +534,7 @@ def _not_prepared(home: Home, primary: ExistingPrimary, access: RoleAccess, *, a
     if applied and "password" in problem:
         hint = f"an existing role keeps its password: put it into {password}, or set that one in psql:\n{set_password}"
         hint += "\nIf it is the role of an earlier folder that you give up, drop it, and repeat this command:"
-        hint += "\n  threefold down OLD_DIR --release --drop-slot --drop-role"
+        hint += "\n  threefold down OLD_DIR --release --drop-role"
         return Refused(problem, hint=hint)
     if applied:
         return Refused(problem, hint=access.error.hint if access.error else "")

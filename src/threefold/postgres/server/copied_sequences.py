@@ -163,7 +163,7 @@ async def advance(server: Server, since: Lsn) -> list[str]:
     """
     databases = await asyncio.to_thread(_affected_databases, server.data_dir, since)
     single = SingleUser(server.binaries, server.data_dir, server.account, server.settings, server.before_exec)
-    names = await _database_names(single) if databases else {}
+    names = await database_names(single) if databases else {}
     if names is None:
         return [f"the sequences of a copied database may be behind its rows; {MANUAL_REPAIR}"]
     failures = []
@@ -178,7 +178,7 @@ async def advance(server: Server, since: Lsn) -> list[str]:
     return failures
 
 
-async def _database_names(single: SingleUser) -> dict[int, str] | None:
+async def database_names(single: SingleUser) -> dict[int, str] | None:
     """Return the names of the databases by their OID, or None if none of the standard databases can be opened."""
     for name in ("template1", "postgres", "template0"):
         with suppress(Unavailable):

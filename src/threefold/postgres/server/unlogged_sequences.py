@@ -31,7 +31,7 @@ REPAIR_COMMAND: Final = (
 
 def any_unwritten(data_dir: Path) -> bool:
     """Decide whether a promotion of this standby would now leave a sequence without content. Raises OSError."""
-    return any(first_page(fork) == ZEROS for fork in _init_forks(data_dir))
+    return any(first_page(fork) == ZEROS for fork in init_forks(data_dir))
 
 
 def repair(data_dir: Path) -> None:
@@ -39,7 +39,7 @@ def repair(data_dir: Path) -> None:
 
     Raises OSError.
     """
-    for fork in _init_forks(data_dir):
+    for fork in init_forks(data_dir):
         sequence = fork.with_name(fork.name.removesuffix("_init"))
         page = first_page(fork)
         if page.endswith(SEQUENCE_MAGIC) and first_page(sequence) == ZEROS:
@@ -48,7 +48,8 @@ def repair(data_dir: Path) -> None:
                 os.fsync(file.fileno())
 
 
-def _init_forks(data_dir: Path) -> Iterator[Path]:
+def init_forks(data_dir: Path) -> Iterator[Path]:
+    """Yield a file for each unlogged relation, in the folder of its database."""
     for pattern in _INIT_FORKS:
         yield from data_dir.glob(pattern)
 

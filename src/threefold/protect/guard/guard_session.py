@@ -90,11 +90,12 @@ class GuardSession:
         self._clock = SystemClock()
         self._kept_alive_at = self._clock.monotonic()
         self._identity: dict[str, Any] = {}  # the first connection's row of `_SERVER`
-        self._dsn = dsn
+        self.dsn = dsn
         self._reading = _READING.format(slot=literal(slot), in_the_way=maintenance.IN_THE_WAY)
         self._name = name
         self._marks = ServerMarks(slot)
         self._server = DescribedServer(0, 0)
+        self.kept = 0  # the bytes of WAL that the slot kept at the last reading
 
     @classmethod
     async def open(cls, dsn: str, slot: str, name: str) -> Self:
@@ -120,6 +121,7 @@ class GuardSession:
             await self._end_presence()
         for ended in [each for each in self._reserves if each.pgconn.backend_pid not in pids]:
             await self._close_reserve(ended)
+        self.kept = row["wal_end"] - (row["stored"] or row["wal_end"])
         return Reading(
             server=self._marks.added_to(self._server, row["slots"]),
             standby_names=row["names"],
@@ -152,12 +154,12 @@ class GuardSession:
         if len(self._reserves) < count and self._connection is not None:
             reserve = await self._open_reserve()
             self._reserves.append(reserve)
-            if not maintenance.may_stay(self._dsn, reserve, in_the_way=False):
+            if not maintenance.may_stay(self.dsn, reserve, in_the_way=False):
                 await self._close_reserve(reserve)
 
     def use_password(self, password: str | None) -> None:
         """Use another password for all later connections."""
-        self._dsn = make_conninfo(self._dsn, password=password)
+        self.dsn = make_conninfo(self.dsn, password=password)
 
     async def rename(self, name: str) -> None:
         """Set the session's application_name, by which other processes see whether the guard would end a wait."""
@@ -170,7 +172,7 @@ class GuardSession:
         elif self._presence is None:
             with suppress(ThreefoldError):  # the guard works without it
                 self._presence = await ReplicationLink.connect(
-                    self._dsn, application_name=name, connect_timeout_s=_TIMEOUT_S
+                    self.dsn, application_name=name, connect_timeout_s=_TIMEOUT_S
                 )
 
     async def shows(self, name: str) -> bool:
@@ -199,6 +201,7 @@ class GuardSession:
 
     async def aclose(self) -> None:
         """Close the guard's SQL connection and its reserves. The stand-ins have connections of their own."""
+        self.kept = 0
         await self._end_presence()
         await self._log_out()
 
@@ -232,7 +235,7 @@ class GuardSession:
 
     def _with_options(self, options: str) -> str:
         """Return the primary's address with these further settings for the server."""
-        return make_conninfo(self._dsn, options=f"{conninfo_to_dict(self._dsn).get('options', '')} {options}")
+        return make_conninfo(self.dsn, options=f"{conninfo_to_dict(self.dsn).get('options', '')} {options}")
 
     async def _end_presence(self) -> None:
         presence, self._presence = self._presence, None
@@ -250,12 +253,12 @@ class GuardSession:
     async def _log_in(self) -> _Connection:
         """Open a read-only connection. Raises Unavailable unless it leads to the same server as the first one."""
         try:
-            self._connection = await _connect(self._dsn, application_name=self._name)
+            self._connection = await _connect(self.dsn, application_name=self._name)
         except Unavailable:  # waiting commits may have taken all connections; WAL senders have a limit of their own
-            self._connection = await _connect(self._dsn, application_name=self._name, replication="database")
+            self._connection = await _connect(self.dsn, application_name=self._name, replication="database")
         await _query(self._connection, _SETUP)
         (identity,) = await _query(self._connection, _SERVER)
-        maintenance.remember_spares(self._dsn, identity.pop("spares"))
+        maintenance.remember_spares(self.dsn, identity.pop("spares"))
         if self._identity and identity != self._identity:
             raise Unavailable("the primary has restarted, or its address now leads to another server")
         self._identity = identity
@@ -282,7 +285,7 @@ class GuardSession:
         """Run a query and return its rows. The connection is opened if needed, and closed unless it may stay."""
         connection = self._connection or await self._log_in()
         rows = await _query(connection, query)
-        if not maintenance.may_stay(self._dsn, connection, in_the_way=any(row.get("in_the_way") for row in rows)):
+        if not maintenance.may_stay(self.dsn, connection, in_the_way=any(row.get("in_the_way") for row in rows)):
             await self._log_out()
         return rows
 

@@ -66,13 +66,18 @@ class Override:
         return f"role {self.role}" + (f" in database {self.database}" if self.database else "")
 
     @property
-    def reset(self) -> str:
-        """Return the ALTER statement that removes this override."""
+    def target(self) -> str:
+        """Return what follows ALTER in a statement that changes this override, such as ``ROLE ALL``."""
         if self.role is None and self.database:
-            return f"ALTER DATABASE {identifier(self.database)} RESET {self.name};"
+            return f"DATABASE {identifier(self.database)}"
         role = "ALL" if self.role is None else identifier(self.role)
         inside = f" IN DATABASE {identifier(self.database)}" if self.database else ""
-        return f"ALTER ROLE {role}{inside} RESET {self.name};"
+        return f"ROLE {role}{inside}"
+
+    @property
+    def reset(self) -> str:
+        """Return the ALTER statement that removes this override."""
+        return f"ALTER {self.target} RESET {self.name};"
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,6 +138,7 @@ class Facts:
     databases: tuple[DatabaseFacts, ...] = ()
     tablespaces: tuple[str, ...] = ()
     size_bytes: int | None = None
+    free_bytes: int | None = None  # on the disk with pg_wal
     pending_restart: tuple[str, ...] = ()
     pooled: bool = False  # the DSN leads to a connection pooler
     reads_rules: bool = True  # the role may read the rules of pg_hba.conf

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -29,6 +29,7 @@ from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Time
 from threefold.recover.postgresql_conf import effective
 from threefold.recover.replay.completion import Replay, unlock
+from threefold.recover.replay.emptied_tables import notes_on_emptied
 from threefold.recover.replay.overlap import ASK, StartOver, replay_while_fetching
 from threefold.recover.replay.private_replay import (
     LONG_LOG_BYTES,
@@ -81,6 +82,7 @@ class Opening:
     selected: SelectedDatabases | None = None
     rest: RestOfLog | None = None
     drill: bool = False
+    accepted: Collection[str] = ()  # the setting `accept`
 
     async def run(self, record: ServerRecord | None) -> Promoted:
         """Replay the log and promote the server, which then accepts writes; for Patroni, stop it afterwards.
@@ -118,6 +120,11 @@ class Opening:
                 await self.indexes.run(server)
             if reserves:
                 await self._advance_sequences()
+            if not self.drill and any(unlogged_sequences.init_forks(server.data_dir)):  # a drill names them itself
+                await server.stop("fast", timeout=math.inf)
+                is_private = True
+                for note in await notes_on_emptied(server, self.accepted):
+                    self.progress.note(note)
             if last_check:
                 await check_while_stopped(destination, last_check)
             if reserves:  # the recovery's own commits must not count as a use of the folder (machine/first_checks.py)

@@ -124,8 +124,6 @@ class Replacement:
         namer = ChunkNamer(self.vault.keyring)
         matches = await compare(self.manifest, present, namer, self.progress, synced=self.old.shut_down)
         unlogged = aside_files.unlogged(files)
-        if unlogged:
-            self.progress.note("unlogged tables are empty after a recovery: the stores do not have their rows")
         others = {each.path: each for each in (*aside_files.only_here(files, self._wanted, matches), *unlogged)}
         self._check_room(files, others)
         gone = {*others, self.destination.withheld_control}
