@@ -22,7 +22,8 @@ from tests.system.life.machine import Machine
 
 LARGE = "large-"  # the file of a document whose name begins so is stored in a pack
 MEDIUM = "medium-"
-_NOISE_BYTES = {LARGE: 3_000_000, MEDIUM: 100_000}
+VIDEO = "video-"
+_NOISE_BYTES = {VIDEO: 70_000_000, LARGE: 3_000_000, MEDIUM: 100_000}
 _OWNER = "shop_owner"
 _SCHEMA = f"""
 CREATE TABLE commits (number int PRIMARY KEY);
@@ -127,6 +128,17 @@ class Application:
                 (self.uploads / name).write_bytes(_file_of(name, text))
         content = self.history.content
         self.history.points.append(Point(replace(content, files=_changed(content.files, changes))))
+
+    def move_in(self, folder: str, files: Mapping[str, str]) -> None:
+        """Prepares a folder with these files elsewhere, and adds it to the uploads at once, without a commit."""
+        prepared = self.machine.disk / folder
+        prepared.mkdir()
+        for name, text in files.items():
+            (prepared / name).write_bytes(_file_of(name, text))
+        prepared.rename(self.uploads / folder)
+        content = self.history.content
+        added = {f"{folder}/{name}": text for name, text in files.items()}
+        self.history.points.append(Point(replace(content, files=_changed(content.files, added))))
 
     def send(self, number: int, name: str, text: str | None) -> Commit:
         """Begins the commit that saves a document, or with None deletes its row."""

@@ -31,7 +31,9 @@ LIVES = {
         begin a archive; begin_recovery b; image a; roll_back a; destroy a; recover b later; protect b; finish_files b
     """,
     "old-site-after-fail-over": "begin a; off a; recover b; protect b; failover c; boot a; take_over a",
-    "two-sites": "begin a forever; begin_recovery c; failover b; boot a; failback a; destroy a; recover c; protect c",
+    "two-sites": """
+        begin a forever; begin_recovery c; failover b; boot a; failback a; destroy a import; recover c; protect c
+    """,
     "stores-change": "begin a buckets; rotate_keys a; overwrite a; fill_stores a",
     "sftp-store": """
         begin a; unmount_disk a; empty_store S1; prune a; scrub a; lose_store S2; destroy a; recover b; protect b

@@ -23,6 +23,7 @@ from tests.system.life import (
     store_steps,
     switch_steps,
 )
+from tests.system.life.application import VIDEO
 from tests.system.life.changes import at_stores, in_application, on_machine
 from tests.system.life.history import Moment, Point, Recovered, faults_of
 from tests.system.life.machine import DISK, RESULT, Command, copy_folder
@@ -36,6 +37,7 @@ _ARCHIVED_FILES = 1010  # --files-later restores a set of up to 1,000 files befo
 _UNLOGGED_TABLE = "CREATE UNLOGGED TABLE sessions (id serial PRIMARY KEY)"
 _PITR_S = 1
 _FILES_KEPT_S = 61  # a prune keeps the versions of files from a minute before its oldest snapshot
+_IMPORTED_FILES = 5100  # more than one entry of the journal takes
 _IDLE_S = 20  # PostgreSQL writes a last record up to 15 s after a commit
 _REFUSED = 3
 _NEED_PROTECTION = {
@@ -211,7 +213,14 @@ class Person:
         site.application.sql(*[segment] * (SLOT_LIMIT_MB + 4), "CHECKPOINT")
 
     def off(self, site: Site) -> None:
-        """Cuts the power. With ``busy=files`` or ``busy=rows``, clients are writing; see `load.strike`."""
+        """Cuts the power. With ``busy=files`` or ``busy=rows``, clients are writing; see `load.strike`.
+
+        With ``import``, the last save has a video and thousands of small files.
+        """
+        if self._step.has("import"):
+            self._until_protected()
+            site.application.move_in("import", {f"{number}": f"imported {number}" for number in range(_IMPORTED_FILES)})
+            checks.save(self._world, site, f"{VIDEO}visit")
         if self._step.value("busy"):
             load.strike(self._world, site, self._step)
         site.power_off()
