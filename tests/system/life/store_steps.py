@@ -17,9 +17,14 @@ _SINGLE_SAVES = 12  # more than the journal has room for
 
 
 def lose_store(world: World, store: Store, step: Step) -> None:
-    """Stops the server. ``silent``: its machine does not even refuse connections."""
+    """Stops the server. ``silent``: its machine does not even refuse connections.
+
+    ``single``: this is the second store that is away, and the third must get the following saves.
+    """
     store.machine.set_line(connected=not step.has("silent"))
     store.stop()
+    if step.has("single"):
+        _save_on_one_store(world, world.production)
 
 
 def return_store(_: World, store: Store, __: Step) -> None:
@@ -154,7 +159,7 @@ def until_bundles(world: World) -> None:
         checks.save_rows(world, world.production, 3)
 
 
-def save_on_one_store(world: World, site: Site) -> None:
+def _save_on_one_store(world: World, site: Site) -> None:
     """Saves documents while two stores are away, and counts on the third store for all but the last of them.
 
     Keys do not show which entry has a file. But once an entry follows a document, the previous one is stored.
