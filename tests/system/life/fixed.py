@@ -52,7 +52,10 @@ LIVES = {
         begin a; off a busy=files lag=S1,S2,S3; boot a; destroy a busy=files lag=S2 lose=S1 snapshot
         recover b; protect b; return_store S1; failover c busy=files
     """,
-    "two-stores-away": "begin a; lose_store S1; lose_store S2 silent; off a; boot a; return_store S1; return_store S2",
+    "two-stores-away": """
+        begin a; lose_store S1; lose_store S2 silent; off a; boot a; return_store S1
+        lose_store S1 single; destroy a; return_store S1; recover b; protect b; return_store S2
+    """,
     "full-stores": "begin a; fill_store S1; prune a; return_store S1; fill_store S3; destroy a; recover b; protect b",
     "pinned-copy-becomes-production": "begin a; pin a; destroy a; recover b pin; protect b",
     "own-folder-again": """
