@@ -77,6 +77,7 @@ async def rules_for(parts: Components, session: UndoSession) -> ApplicationRules
 class CrmRules(ApplicationRules):
     deletion_mark = "deleted_at"
     records_writes = True
+    reuses_keys = False
 
     def __init__(self, ledger: ErasureLedger | None, stored: Collection[ErasureEntry]) -> None:
         self._ledger = ledger

@@ -18,7 +18,7 @@ from tests.support.undo.type_samples import built_in_types
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
-WRITTEN = read_cases("rule", "constraints", "triggers", "side_effects", "values")
+WRITTEN = read_cases("rule", "constraints", "reused_keys", "triggers", "side_effects", "values")
 CASES = [
     *(case for case in WRITTEN if case.min_major == 15),
     *counter_cases(quick=True),

@@ -166,6 +166,20 @@ async def test_restore_brings_one_record_with_its_rows(here):
         await here.restore("t", 1, moment + timedelta(hours=1))
 
 
+async def test_rows_return_only_to_their_own_parent_also_after_its_undo(here):
+    await here.sql("CREATE TABLE c (t int REFERENCES t); INSERT INTO c VALUES (1), (2), (3)")
+    children = await here.commit("DELETE FROM c")
+    await here.sql("UPDATE t SET v = 'renamed'")
+    parents = await here.commit("DELETE FROM t WHERE id > 1")
+    await here.sql("INSERT INTO t VALUES (3, 'new')")
+    await here.undo(parents)
+    assert counts(await here.undo(children)) == {"public.c": {"inserted_back": 2, "parent_gone": 1}}
+    emptied = await here.commit("TRUNCATE t CASCADE")
+    await here.sql("INSERT INTO t VALUES (1, 'new')")
+    await here.undo(emptied)
+    assert await here.sql("TABLE c") == [(2,)]
+
+
 async def test_a_locked_row_is_named_and_nothing_changes(here):
     wrong = await here.commit("UPDATE t SET v = 'x'")
     async with await here.connect() as other:

@@ -22,6 +22,7 @@ from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.audit_trail import AuditFile
 from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.live_view import read_login
+from threefold.features.undo.log.row_lives import LaterLog
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import AS_AFTER
 from threefold.features.undo.past.transaction_images import RecordImages, TransactionImages
@@ -98,6 +99,7 @@ class Engine:
         self._files = ExitStack()
         self._images: TransactionImages | RecordImages | None = None
         self._catalog: DatabaseCatalog | None = None
+        self._start = 0
 
     def schema_changed(self) -> None:
         self._catalog = None
@@ -106,7 +108,7 @@ class Engine:
     async def recording(self, choice: Choice | None = None) -> AsyncIterator[None]:
         """Reads the images of the last transaction that commits within the block."""
         self.close()
-        start = await self._flushed()
+        start = self._start = await self._flushed()
         await self._past.run("BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1")
         try:
             yield
@@ -120,11 +122,13 @@ class Engine:
     async def write(self, choice: Choice, *, apply: bool = True, interceptor: Interceptor | None = None) -> Report:
         """Takes back the recorded transaction."""
         catalog, images = await self._live_catalog(), list(self._images.tables.values())
+        database = (await read_login(self._live)).database_oid
+        later = LaterLog(database, self._start, datetime.now(UTC), self._later_events, {})
         if choice.restore:
-            scope = WriteScope(images, catalog, restore=True)
+            scope = WriteScope(images, catalog, self._images.lineage, later, restore=True)
         else:
             table = catalog.named(choice.table) if choice.table else None
-            scope = WriteScope(images, catalog, table, choice.keys, choice.remove_created)
+            scope = WriteScope(images, catalog, self._images.lineage, later, table, choice.keys, choice.remove_created)
         audit = AuditFile(self.primary.folder / "audit.jsonl", SystemClock())
         order = WriteOrder(scope, "test", Author("test"), apply, None, datetime.now(UTC))
         with _intercepted(self._live.connection, interceptor) if interceptor else nullcontext():
@@ -132,6 +136,9 @@ class Engine:
 
     def close(self) -> None:
         self._files.close()
+
+    async def _later_events(self) -> AsyncIterator[list]:
+        yield _events(self.primary, self._start, await self._flushed())
 
     async def _read_transaction(self, logged: LoggedTransaction) -> None:
         images = TransactionImages(logged, await read_login(self._live), await self._live_catalog(), _RULES)
@@ -141,7 +148,7 @@ class Engine:
     async def _read_records(self, choice: Choice) -> None:
         images = RecordImages(self._past, await self._live_catalog(), _RULES, self.primary.folder)
         self._images = self._files.enter_context(closing(images))
-        await images.read((await read_catalog(self._past)).named(choice.table), choice.keys)
+        await images.read_records((await read_catalog(self._past)).named(choice.table), choice.keys)
 
     async def _live_catalog(self) -> DatabaseCatalog:
         self._catalog = self._catalog or await read_catalog(self._live)
@@ -167,7 +174,7 @@ async def open_engine(primary: Cluster, database: str = "postgres") -> AsyncIter
         yield stack.enter_context(closing(Engine(primary, client, *sessions)))
 
 
-def _last_commit(primary: Cluster, start: int, end: int) -> LoggedTransaction:
+def _events(primary: Cluster, start: int, end: int) -> list:
     reader = wal_readers.EventReader()
     position = reader.seek(start, _SEGMENT_BYTES)
     while position < end:
@@ -177,7 +184,11 @@ def _last_commit(primary: Cluster, start: int, end: int) -> LoggedTransaction:
             data = file.read(end - position)
         reader.feed(data)
         position += len(data)
-    events = reader.take()
+    return reader.take()
+
+
+def _last_commit(primary: Cluster, start: int, end: int) -> LoggedTransaction:
+    events = _events(primary, start, end)
     commit = [each for each in events if isinstance(each, TransactionEnd) and each.committed][-1]
     xids = {commit.xid, *commit.subtransactions}
     rows, locks, created = (

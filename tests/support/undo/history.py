@@ -10,8 +10,8 @@ from random import Random
 import psycopg
 
 from tests.support.undo.engine import Choice, Report
-from tests.support.undo.history_check import Damage, UndoCheck, chosen_damage, find_damage, key_text
-from tests.support.undo.history_schemas import SCHEMAS
+from tests.support.undo.history_check import Damage, UndoCheck, chosen_damage, find_damage, key_text, reused_keys
+from tests.support.undo.history_schemas import SCHEMAS, State
 from tests.support.undo.history_statements import Statements
 from tests.support.undo.history_writer import ConcurrentWriter
 
@@ -31,6 +31,7 @@ class History:
         self._random = Random(seed)
         self._schema = SCHEMAS[seed % len(SCHEMAS)]
         self._statements = Statements(self._schema, self._random)
+        self._states: list[State] = []  # before each statement
         self._log = [f"-- seed {seed}, schema {self._schema.name}"]
 
     async def play(self, undo: Undo) -> Counter[str]:
@@ -70,7 +71,8 @@ class History:
         finally:
             self._log += writer.log
             writer.finish()
-        UndoCheck(self._schema, chosen_damage(damage, choice), writer.states, writer.result).run(report)
+        reused = reused_keys(self._schema, self._states + writer.states)
+        UndoCheck(self._schema, chosen_damage(damage, choice), writer.states, writer.result).run(report, reused)
         seen = Counter(
             histories=1,
             concurrent_writes=len(writer.states) - 1,
@@ -87,7 +89,8 @@ class History:
 
     def _change(self, max_rows: int, *, roll_back: bool = False) -> None:
         """Runs a statement in a transaction of its own, or in a savepoint of the open one."""
-        statement = self._statements.change(self._schema.read(self._client), max_rows)
+        self._states.append(self._schema.read(self._client))
+        statement = self._statements.change(self._states[-1], max_rows)
         with suppress(psycopg.IntegrityError), self._client.transaction(force_rollback=roll_back):
             self._client.execute(statement)
             self._log.append(f"-- rolled back: {statement}" if roll_back else statement)

@@ -38,6 +38,11 @@ class _Repair:
     live: Row | None
     values: Row | None
 
+    def keys(self) -> set[tuple]:
+        """(table, key) of the row, and of the rows that it would reference."""
+        own = {(self.shape.name, self.shape.key_of(self.live))} if self.live and self.values else set()
+        return own | _targets(self.shape, self.values and (self.live or {}) | self.values)
+
 
 def find_damage(schema: Schema, before: State, after: State) -> list[Damage]:
     found = []
@@ -50,6 +55,18 @@ def find_damage(schema: Schema, before: State, after: State) -> list[Damage]:
             old = _without(old, [origin])
         found += [Damage(shape, row, None) for row in old]
     return found
+
+
+def reused_keys(schema: Schema, states: list[State]) -> set[tuple]:
+    """(table, key) of the first state's rows that were gone in a later state, and whose key a row had after that."""
+    first, *later = (
+        {(name, shape.key_of(row)) for name, shape in schema.shapes.items() for row in state[name]} for state in states
+    )
+    gone, reused = set(), set()
+    for keys in later:
+        reused |= gone & keys
+        gone |= first - keys
+    return reused
 
 
 def key_text(shape: Shape, row: Row) -> str:
@@ -84,12 +101,13 @@ class UndoCheck:
         self._written: Counter[tuple[str, str]] = Counter()
         self._repairs: list[_Repair] = []
 
-    def run(self, report: Report) -> None:
-        """Raises InvariantViolation."""
+    def run(self, report: Report, reused: set[tuple]) -> None:
+        """Raises InvariantViolation. Damage may remain in rows whose own key or whose parent's key is ``reused``."""
         for shape in self._shapes.values():
             self._explain_differences(shape)
         for shape in self._shapes.values():
             self._check_counters(shape)
+        self._repairs = [each for each in self._repairs if reused.isdisjoint(each.keys())]
         while blocked := set(self._blocked_repairs()):
             self._repairs = [each for each in self._repairs if each not in blocked]
         check_invariant(not self._repairs, f"damage is not undone: {self._repairs}")

@@ -17,6 +17,7 @@ class ApplicationRules:
     """
 
     deletion_mark = ""  # the column whose update deletes a row
+    reuses_keys = True  # a new row can get the key of a deleted one
     records_writes = False  # the application's history and time stamps show a write that is made with SQL
 
     def add_references(self, catalog: DatabaseCatalog, *, owned_only: bool = False) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import tempfile
 from array import array
 from collections import defaultdict
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
@@ -13,7 +13,7 @@ from typing import Final
 
 from threefold.features.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.features.undo.row_pairs import RowPairs, address, parse_tid, split_address, tid_text
-from threefold.features.undo.tables import ForeignKey, Heap, UserTable
+from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, Heap, UserTable
 from threefold.features.undo.undo_session import UndoSession
 from threefold.kernel.errors import Refused
 from threefold.kernel.output.progress import Progress
@@ -25,6 +25,8 @@ _NULL: Final = b"\\N"
 _WIDE_COLUMNS: Final = 150
 _BATCH_ROWS: Final = 10_000
 _BLOCK_BYTES: Final = 256 * 1024
+
+Selection = list[tuple[UserTable, str]]  # tables, each with an SQL condition for its rows ``t``
 
 
 class TableImages:
@@ -55,14 +57,17 @@ class TableImages:
         self._cascading = [at for at, column in enumerate(table.columns.values()) if column.number in cascading]
         self.moved = array("Q")  # the new addresses of rows with a changed key that ON UPDATE CASCADE passes on
         self.equal = array("Q")  # the new addresses of rows that were written and are left out, because they are equal
+        self._references = {list(table.columns).index(name) for key in table.references for name in key.columns}
+        self.deleted = array("Q")  # the old addresses of deleted rows
+        self.relinked = array("Q")  # and those of rows in which a reference has changed
         whole = self.by_values or (live is not None and (live.triggers or live.oid != table.oid))
         self._optional = [] if whole else [at for at, c in enumerate(table.columns.values()) if c.number not in linked]
 
-    def add(self, before: bytes | None, after: bytes | None, new_address: int = 0) -> None:
+    def add(self, before: bytes | None, after: bytes | None, new_address: int = 0, old_address: int = 0) -> None:
         """Add one row that the transaction wrote, given its values before and after it in COPY's text format.
 
-        ``before`` is None for an inserted row, and ``after`` for a deleted one. ``new_address`` is the row's address
-        after the transaction. A row that is equal on both sides is stored only if rows are identified by their values.
+        ``before`` is None for an inserted row, and ``after`` for a deleted one. The addresses are those after and
+        before the transaction. A row that is equal on both sides is stored only if rows are identified by their values.
         """
         if self.by_values:
             self._digests.update(_digest(side) for side in (before, after) if side is not None)
@@ -75,6 +80,8 @@ class TableImages:
             old, new = before.split(b"\t"), after.split(b"\t")
             if any(old[at] != new[at] for at in self._cascading):
                 self.moved.append(new_address)
+            if any(old[at] != new[at] for at in self._references):
+                self.relinked.append(old_address)
             for at in self._optional if all(old[at] == new[at] for at in self._key) else ():
                 if old[at] == new[at]:
                     old[at] = new[at] = _NULL
@@ -158,9 +165,10 @@ async def read_pairs(
             before, after = (
                 _rows_at(sides[side], table, heaps.get(files[side]), [pair[side] for pair in tids]) for side in (0, 1)
             )
-            new_addresses = (address(files[1], tid) for _, tid in tids)
+            addresses = ((address(files[1], new), address(files[0], old)) for old, new in tids)
             async for row in before:
-                images.add(row, await anext(after), next(new_addresses))
+                images.add(row, await anext(after), *next(addresses))
+            images.deleted.extend(address(files[0], old) for old, _ in tids if not files[1])
             await anext(after, None)  # ends its COPY
         progress.advance(len(batch))
 
@@ -187,11 +195,60 @@ async def _rows_at(
         raise Refused(f"the past copy lacks rows of {table.name} that the log names", hint=WHOLE_RECOVERY_HINT)
 
 
+class PastRows:
+    """Collects past rows with their relatives, as images of deleted rows in files in ``folder``.
+
+    ``numbers`` has each row's number by its address. Both dictionaries have the table's name as their key.
+    """
+
+    def __init__(self, live: DatabaseCatalog, folder: Path | None) -> None:
+        self.tables: dict[str, TableImages] = {}
+        self.numbers: dict[str, dict[int, int]] = defaultdict(dict)
+        self._live = live
+        self.folder = folder
+
+    def add(self, table: UserTable, at: int, row: bytes) -> bool:
+        """Keep the row with the address ``at``, and return whether it is new."""
+        if at in self.numbers[table.name]:
+            return False
+        if table.name not in self.tables:
+            self.tables[table.name] = TableImages(table, self._live.counterpart(table), self.folder)
+        self.tables[table.name].add(row, None)
+        self.numbers[table.name][at] = self.tables[table.name].rows
+        return True
+
+    async def read(
+        self, past: UndoSession, waiting: Selection, relatives: Callable[[UserTable, Heap, list[int]], Selection]
+    ) -> None:
+        """Add the rows in ``waiting``, their ``relatives``, and so on."""
+        while waiting:
+            table, condition = waiting.pop()
+            for heap in table.heaps:
+                found = read_heap(past, table, heap, condition)
+                if tids := [split_address(at)[1] async for at, row in found if self.add(table, at, row)]:
+                    waiting += relatives(table, heap, tids)
+
+    def close(self) -> None:
+        """Close the files that hold the rows."""
+        for images in self.tables.values():
+            images.close()
+
+
+def parents_of(table: UserTable, heap: Heap, tids: Sequence[int]) -> Selection:
+    """Select the rows that the rows at these ``tids`` reference."""
+    children = f"SELECT FROM ONLY {heap.sql} c WHERE {at_tids('c', tids)}"
+    return [(key.parent, f"EXISTS ({children} AND {key.joins('c', 't')})") for key in table.references]
+
+
 def references_one_of(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
     """Return the SQL condition that row ``t`` references, by ``key``, one of the rows at these ``tids`` of ``heap``."""
-    same = key.joins("t", "p")
+    return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE {at_tids('p', tids)} AND {key.joins('t', 'p')})"
+
+
+def at_tids(alias: str, tids: Sequence[int]) -> str:
+    """Return the SQL condition that the row ``alias`` is at one of these ``tids``."""
     wanted = ",".join(f'"{tid_text(tid)}"' for tid in tids)
-    return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE p.ctid = ANY ('{{{wanted}}}'::tid[]) AND {same})"
+    return f"{alias}.ctid = ANY ('{{{wanted}}}'::tid[])"
 
 
 async def read_heap(

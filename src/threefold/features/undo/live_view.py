@@ -56,6 +56,10 @@ class LiveView:
             raise Refused(f"{table.name} is an internal table of the application", hint="name a table with records")
         return table
 
+    def lineage(self, tables: Iterable[UserTable]) -> set[UserTable]:
+        """Return the tables in which a write checks whether the keys of rows of ``tables`` were reused."""
+        return {other for table in tables for other in table.with_ancestors if self.rules.reuses_keys}
+
     async def files_of_tables(self, tables: Iterable[UserTable]) -> frozenset[int]:
         """Return the numbers of the files that the past copy probably needs to read these tables."""
         return await self._files(heap for table in tables for heap in table.heaps)
@@ -68,6 +72,9 @@ class LiveView:
         named = {row.file for row in logged.rows} | {file for _, file in logged.commit.dropped}
         known = [self.catalog.by_file[file] for file in named & self.catalog.by_file.keys()]
         read = [table.heaps if not table.key else [heap] for table, heap in known if self.rules.writes(table)]
+        deleted = {row.file for row in logged.rows if not row.new} | {file for _, file in logged.commit.dropped}
+        parents = [key.parent for table, heap in known if heap.file in deleted for key in table.references]
+        read += [table.heaps for table in self.lineage(parents)]
         return await self._files(chain(*read)) | (named - self.catalog.by_file.keys())
 
     async def _files(self, heaps: Iterable[Heap]) -> frozenset[int]:

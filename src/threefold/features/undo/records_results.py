@@ -338,3 +338,4 @@ class AuditEntry:
     transaction: int  # of the write
     rows: int
     confirmed: bool
+    source: datetime | None = None  # the moment from which the values came

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import ExitStack, asynccontextmanager, closing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from contextlib import ExitStack, aclosing, asynccontextmanager, closing, suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
@@ -16,6 +16,7 @@ from threefold.features.undo.audit_trail import AuditTrail, audit_marks, undo_ac
 from threefold.features.undo.catalog_reader import read_catalog
 from threefold.features.undo.live_view import LiveView
 from threefold.features.undo.log.change_list import list_changes
+from threefold.features.undo.log.row_lives import LaterLog
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.merge import DELETED, INSERTED
 from threefold.features.undo.past.past_copy import PastCopy
@@ -41,8 +42,10 @@ from threefold.features.undo.write.gone_files import GoneFiles
 from threefold.features.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
 from threefold.features.undo.write.write_preparation import WriteScope, check_rights
 from threefold.kernel.errors import BadInput, NotFound, Refused
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
+from threefold.postgres.wal.heap_events import HeapEvent
 from threefold.protect.files.rows.referenced_set import ReferencedSet
 
 T = TypeVar("T")
@@ -193,9 +196,9 @@ class RecordsService:
                     error.change = await live_view.logged_change(request.transaction, logged, view)
                     raise
                 images = await self._images(view, stored, logged, progress)
-                scope = WriteScope(
-                    list(images.tables.values()), view.catalog, table, request.keys, request.remove_created
-                )
+                later = self._later_log(view, logged.commit.start, logged.commit.at, progress)
+                choice = table, request.keys, request.remove_created
+                scope = WriteScope(list(images.tables.values()), view.catalog, images.lineage, later, *choice)
                 action = undo_action(request.transaction)
                 action += f" for {_records(table, request.keys)}" if table else ""
                 order = WriteOrder(
@@ -215,9 +218,12 @@ class RecordsService:
         async with self._lock, self._default_view(login) as view:
             table = await _check_restore(view, request)
             read = partial(_read_records, view, table, request.keys, progress)
-            stored, expected = await self._past.open(progress), filter(view.rules.writes, _with_descendants(table))
+            stored = await self._past.open(progress)
+            expected = set(filter(view.rules.writes, _with_descendants(table)))
+            expected |= view.lineage(expected)
             with closing(await self._ask(read, view, stored, request.to, expected, progress)) as images:
-                scope = WriteScope(list(images.tables.values()), view.catalog, restore=True)
+                later = self._later_log(view, await stored.position_at(request.to), request.to, progress)
+                scope = WriteScope(list(images.tables.values()), view.catalog, images.lineage, later, restore=True)
                 action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
                 notes = slow_search_notes(images.searched)
                 order = WriteOrder(scope, action, author, request.apply, None, request.to, notes)
@@ -324,6 +330,20 @@ class RecordsService:
             self._last = (identity, await self._past.answer(read, stored, position, view.login, files, progress))
         return self._last[1]
 
+    def _later_log(self, view: LiveView, position: int, at: datetime, progress: Progress) -> LaterLog:
+        """Describe the log after ``position``. It is opened only when it is read, so that it has the latest changes."""
+
+        async def events() -> AsyncGenerator[list[HeapEvent], None]:
+            scanner = (await self._past.open(progress)).scanner
+            start = await scanner.open_since(Lsn(position))
+            progress.step("follow-rows", "following the rows through the log", total=scanner.end - start)
+            async with aclosing(scanner.events(start)) as batches:
+                async for batch in batches:
+                    yield batch
+
+        returns = {entry.transaction % 2**32: entry.source for entry in self._audit.readable_entries() if entry.source}
+        return LaterLog(view.login.database_oid, position, at, events, returns)
+
     def _forget_images(self) -> None:
         """Discard the images that were kept from the last undo or preview, and their temporary files."""
         if self._last:
@@ -384,7 +404,7 @@ async def _read_records(
                 raise BadInput(f"{table.name} did not exist at that time", hint="name a later time")
             images = on_error.enter_context(closing(RecordImages(past, view.catalog, view.rules, copy.folder.path)))
             progress.step("read-rows", "reading the old values")
-            await images.read(then, keys)
+            await images.read_records(then, keys)
         on_error.pop_all()
     return images
 

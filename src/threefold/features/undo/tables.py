@@ -193,6 +193,11 @@ class UserTable:
         return self.uniques[0].columns if self.uniques else ()
 
     @property
+    def with_ancestors(self) -> frozenset[UserTable]:
+        """Return this table and all tables that it references, directly or through other tables."""
+        return reachable(self, lambda table: (key.parent for key in table.references))
+
+    @property
     def readable(self) -> bool:
         """Tell whether the session's role can read all rows: it has the privileges, and no policy applies."""
         return {"SELECT", "USAGE"} <= self.privileges and not self.row_security

@@ -9,16 +9,26 @@ A record is read with all rows that referenced it, directly or through other row
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from itertools import product
 from pathlib import Path
 
 from threefold.features.undo.application_rules import ApplicationRules
 from threefold.features.undo.catalog_reader import read_catalog
-from threefold.features.undo.images import WHOLE_RECOVERY_HINT, TableImages, read_heap, read_pairs, references_one_of
+from threefold.features.undo.images import (
+    WHOLE_RECOVERY_HINT,
+    PastRows,
+    Selection,
+    TableImages,
+    at_tids,
+    parents_of,
+    read_heap,
+    read_pairs,
+    references_one_of,
+)
 from threefold.features.undo.log.scanner import LoggedTransaction
 from threefold.features.undo.past.past_copy import PastCopy, PastLogin
-from threefold.features.undo.row_pairs import RowPairs, pair_rows, split_address, tids_in
+from threefold.features.undo.row_pairs import RowPairs, pair_rows, tids_in
 from threefold.features.undo.tables import DatabaseCatalog, ForeignKey, Heap, UserTable
 from threefold.features.undo.typed_keys import has_key
 from threefold.features.undo.undo_session import UndoSession
@@ -28,13 +38,14 @@ from threefold.postgres.wal.heap_events import LockEvent
 
 
 class TransactionImages:
-    """The BEFORE and AFTER values of all rows of one transaction. `read` fills ``tables`` and ``notes``."""
+    """The BEFORE and AFTER values of all rows of one transaction. `read` fills the public attributes."""
 
     def __init__(
         self, logged: LoggedTransaction, login: PastLogin, live: DatabaseCatalog, rules: ApplicationRules
     ) -> None:
         """Note which relation files the transaction ``logged`` created and dropped. No row is read yet."""
         self.tables: dict[str, TableImages] = {}
+        self.lineage = PastRows(live, None)  # the rows whose keys may be reused (write/reused_keys.py)
         self.notes: list[str] = []
         self._logged = logged
         self._login = login
@@ -63,6 +74,7 @@ class TransactionImages:
 
     async def read(self, copy: PastCopy, progress: Progress) -> None:
         """Move the past copy through the transaction's commit, and read the images of all rows that it changed."""
+        self.lineage.folder = copy.folder.path
         for lock in self._first_locks():
             await self._read_replaced(copy, lock, progress)
         await copy.advance(self._logged.commit.start, self._login)
@@ -83,8 +95,10 @@ class TransactionImages:
             if found and (images := self._images(copy, found[0])):
                 progress.step("read-table", f"reading all rows of {found[0].name}")
                 images.emptied = True
-                async for _, row in read_heap(session, *found):
+                async for address, row in read_heap(session, *found):
                     images.add(row, None)
+                    if found[0].referrers and self._rules.reuses_keys:
+                        self.lineage.add(found[0], address, row)
 
     async def _read_changes(self, copy: PastCopy, sides: Sequence[UndoSession], progress: Progress) -> None:
         """Read the images of the changed rows in every table. ``sides`` are the sessions that see BEFORE and AFTER."""
@@ -102,6 +116,21 @@ class TransactionImages:
                 for heap in sorted(table.heaps, key=lambda each: each.file not in self._created):
                     await self._read_others(sides[1], images, table, heap, own)
         await self._read_reassigned(copy, sides[1], catalog, pairs)
+        if self._rules.reuses_keys:
+            await self.lineage.read(sides[0], self._linked_rows(catalog), parents_of)
+
+    def _linked_rows(self, catalog: DatabaseCatalog) -> Selection:
+        """Select the parents of deleted rows, and the rows in which a reference has changed."""
+        found: Selection = []
+        for images in self.tables.values():
+            parents = (catalog.counterpart(key.parent) for key in images.table.references if images.emptied)
+            found += [(parent, "true") for parent in parents if parent]
+            if table := catalog.counterpart(images.table):
+                found += _with_addresses(table, images.relinked)
+                for heap in table.heaps:
+                    if tids := tids_in(heap.file, images.deleted):
+                        found += parents_of(table, heap, tids)
+        return found
 
     async def _read_reassigned(
         self, copy: PastCopy, after: UndoSession, catalog: DatabaseCatalog, pairs: Mapping[UserTable, RowPairs]
@@ -167,28 +196,23 @@ class TransactionImages:
 
     def close(self) -> None:
         """Close the files that hold the changed rows of each table."""
+        self.lineage.close()
         for images in self.tables.values():
             images.close()
 
 
-class RecordImages:
-    """Collects for a restore the past values of chosen records and of their descendants, as images of deleted rows."""
+class RecordImages(PastRows):
+    """Collects for a restore the past values of chosen records and of their descendants, and their ``lineage``."""
 
     def __init__(self, past: UndoSession, live: DatabaseCatalog, rules: ApplicationRules, folder: Path) -> None:
-        """Prepare to read rows from the session ``past``, and to keep their images in files in ``folder``.
-
-        ``live`` has the tables as they are now.
-        """
-        self.tables: dict[UserTable, TableImages] = {}
+        """Prepare to read rows from the session ``past``. ``live`` has the tables as they are now."""
+        super().__init__(live, folder)
+        self.lineage = PastRows(live, folder)
         self.searched: set[ForeignKey] = set()
         self._past = past
-        self._live = live
         self._rules = rules
-        self._folder = folder
-        self._seen: set[int] = set()
-        self._waiting: list[tuple[UserTable, Heap, list[int]]] = []
 
-    async def read(self, table: UserTable, keys: Sequence[str]) -> None:
+    async def read_records(self, table: UserTable, keys: Sequence[str]) -> None:
         """Read the rows of ``table`` with these typed ``keys``, and all rows that referenced them, into ``tables``.
 
         Raises NotFound if one of the records did not exist.
@@ -199,29 +223,23 @@ class RecordImages:
                     f"{table.name} had no row with key {typed} at that time",
                     hint="`threefold records history` shows when it existed",
                 )
-        await self._add(table, " OR ".join(has_key(table, typed) for typed in keys))
-        while self._waiting:
-            parent, heap, tids = self._waiting.pop()
-            for key in parent.referrers:
-                if self._rules.writes(key.child):
-                    self.searched.add(key)
-                    await self._add(key.child, references_one_of(key, heap, tids))
+        await self.read(self._past, [(table, " OR ".join(has_key(table, typed) for typed in keys))], self._children)
+        for name, images in self.tables.items() if self._rules.reuses_keys else ():
+            await self.lineage.read(self._past, _with_addresses(images.table, self.numbers[name]), parents_of)
 
-    async def _add(self, table: UserTable, condition: str) -> None:
-        """Read the rows of ``table`` that match ``condition`` and are new, and queue them to find their children."""
-        if table not in self.tables:
-            self.tables[table] = TableImages(table, self._live.counterpart(table), self._folder)
-        for heap in table.heaps:
-            tids = []
-            async for address, row in read_heap(self._past, table, heap, condition):
-                if address not in self._seen:
-                    self._seen.add(address)
-                    self.tables[table].add(row, None)
-                    tids.append(split_address(address)[1])
-            if tids:
-                self._waiting.append((table, heap, tids))
+    def _children(self, parent: UserTable, heap: Heap, tids: list[int]) -> Selection:
+        """Select the rows that reference the rows at these ``tids``, and that a restore may write."""
+        keys = [key for key in parent.referrers if self._rules.writes(key.child)]
+        self.searched.update(keys)
+        return [(key.child, references_one_of(key, heap, tids)) for key in keys]
 
     def close(self) -> None:
         """Close the files that hold the collected rows of each table."""
-        for images in self.tables.values():
-            images.close()
+        self.lineage.close()
+        super().close()
+
+
+def _with_addresses(table: UserTable, addresses: Collection[int]) -> Selection:
+    """Select the rows of ``table`` that have these ``addresses``."""
+    found = ((heap, tids_in(heap.file, addresses)) for heap in table.heaps)
+    return [(table, f"t.tableoid = {heap.oid} AND {at_tids('t', tids)}") for heap, tids in found if tids]

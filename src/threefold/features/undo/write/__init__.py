@@ -4,7 +4,7 @@ Read stage.py first, for the terms of all SQL here. A *stage* is a temporary tab
 row is known by its number in the stage. Then follow transaction.py, which runs these steps:
 
 1. write_preparation.py loads the stages, chooses the rows (chosen_rows.py), checks the privileges,
-   and finds the live rows where a key does not settle that.
+   and finds the live rows where a key does not settle that, or was reused (reused_keys.py).
 2. apply_rule.py locks and compares the live rows. It finds the columns that triggers write by a trial (triggers.py) and
    from their source (trigger_source.py), and makes a plan for each table.
 3. row_writer.py carries the plans out, also where rows have exchanged unique values. screening.py finds the rows that

@@ -14,7 +14,7 @@ from psycopg import Rollback
 from threefold.features.undo.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.write import moved_keys, returned_rows, side_effects, statements
-from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives
+from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.row_writer import RowWriter
 from threefold.features.undo.write.stage import StageTable
 from threefold.features.undo.write.trigger_source import inserts_into
@@ -82,7 +82,7 @@ async def merge(live: LiveRows, stages: Sequence[StageTable], removing: Sequence
         plan.close()
     notes += [f"triggers replace the old value of {'; of '.join(replaced)}"] if replaced else []
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
-    return MergeResult(plans, left, [*notes, *await _new_parent_notes(live, plans)], unplanned if has_triggers else {})
+    return MergeResult(plans, left, notes, unplanned if has_triggers else {})
 
 
 async def _correct(live: LiveRows, stage: StageTable, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
@@ -162,34 +162,6 @@ async def _write(
         if await returned_rows.adopt_recreated(live, stage, plans):
             await writer.run()  # their children can return now
     return plans
-
-
-async def _new_parent_notes(live: LiveRows, plans: Mapping[StageTable, TablePlan]) -> list[str]:
-    """Return notes on written rows that now reference another row, because it has taken their parent's key.
-
-    For example, customer 7 cannot return because a new customer has the id 7, and the returning orders reference it.
-    """
-    notes = []
-    for stage, plan in plans.items():
-        taken = plan.outcomes[RowOutcome.KEY_TAKEN] & stage.rows[DELETED]
-        children = await deleted_relatives(live.session, stage, taken, up=False, kinds=DELETED + UPDATED)
-        counts = [
-            f"{len(written)} of {child.table.name}"
-            for child, rows in children.items()
-            if (written := rows & (plans[child].outcomes[RowOutcome.INSERTED_BACK] | _relinked(child, plans[child])))
-        ]
-        if counts:
-            notes.append(
-                f"check the written rows that now belong to the row of {stage.table.name} that has taken their "
-                f"parent's key: {', '.join(counts)}"
-            )
-    return notes
-
-
-def _relinked(stage: StageTable, plan: TablePlan) -> set[int]:
-    """Return the rows of one table in which the write has set a reference to a staged parent back."""
-    references = {name for key, _ in stage.parents for name in key.columns}
-    return {row for row, columns in plan.written.items() if columns & references}
 
 
 def _restart_note(stage: StageTable, rows: Mapping[int, Columns]) -> str:

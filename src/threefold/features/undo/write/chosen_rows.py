@@ -93,9 +93,9 @@ async def take_live_as_after(live: LiveRows, stage: StageTable) -> None:
     """Turn a restore into an undo, by taking the live values of each staged row as its AFTER image.
 
     A restore stages all rows as deleted. One that exists and differs then counts as updated from its old values to the
-    live ones. The live rows are locked.
+    live ones, unless the live row only has its key. The live rows are locked.
     """
-    if stage.key and (present := await live.read(stage, stage.rows[DELETED], "true", "NO KEY UPDATE")):
+    if stage.key and (present := await live.read(stage, stage.rows[DELETED] - stage.replaced, "true", "NO KEY UPDATE")):
         values = ", ".join(f"{stage.slot('a', name)} = {stage.live(name)}" for name in stage.places)
         await live.session.run(
             f"""UPDATE {stage.sql} s SET kind = '{UPDATED}', {values} FROM {stage.table.only} t

@@ -125,7 +125,8 @@ async def mark_reassigned(live: LiveRows, stage: StageTable, states: dict[int, s
 
 def for_insert(plans: Mapping[StageTable, TablePlan], stage: StageTable, batch: Batch) -> Iterator[Screen]:
     """Return queries for the rows of ``batch`` that, once inserted, would not reference their old parent."""
-    return _screens(plans, stage, f"{stage.sql} s", batch[stage], _written(stage, stage.places))
+    yield from _screens(plans, stage, f"{stage.sql} s", batch[stage], _written(stage, stage.places))
+    yield from _orphans(plans, stage, batch[stage])
 
 
 def for_update(
@@ -133,7 +134,23 @@ def for_update(
 ) -> Iterator[Screen]:
     """Return queries for the rows of ``batch`` that would miss their old parent if ``columns`` were set back."""
     screens = _screens(plans, stage, stage.joined, batch[stage], _written(stage, columns))
-    return ((query, obstacle) for query, obstacle in screens if columns & obstacle.columns)
+    for query, obstacle in (*screens, *_orphans(plans, stage, batch[stage])):
+        if columns & obstacle.columns:
+            yield query, obstacle
+
+
+def _orphans(plans: Mapping[StageTable, TablePlan], stage: StageTable, rows: Sequence[int]) -> Iterator[Screen]:
+    """Yield queries for the ``rows`` whose parent's key a stranger has (reused_keys.py), unless the parent is back."""
+    for key, orphans in stage.orphans.items():
+        query = f"SELECT c.n FROM {stage.sql} c WHERE {among(orphans.intersection(rows), 'c')}"
+        if parent := dict(stage.parents).get(key):
+            plan = plans[parent]
+            whole = parent.paired & plan.written.keys() - plan.outcomes[RowOutcome.KEPT_NEWER] - plan.to_update.keys()
+            query += f""" AND NOT EXISTS (SELECT FROM {parent.sql} p
+                WHERE {references(key, stage, parent, StageTable.before)}
+                AND ({among(whole | plan.outcomes[RowOutcome.INSERTED_BACK], "p")} OR {_moved(key, parent)}))"""
+        reason = f"another row of {key.parent.name} has the {', '.join(key.columns.values())} of its parent now"
+        yield query, RowObstacle(RowOutcome.PARENT_GONE, reason, frozenset(key.columns))
 
 
 def _written(stage: StageTable, columns: Collection[str]) -> Callable[[str], str]:

@@ -194,7 +194,7 @@ class RowWriter:
         apart = {stage: self._blocked(stage, RowOutcome.KEY_TAKEN, RowOutcome.REJECTED) for stage in group}
         for choose in (set.difference, set.intersection):
             batch = {stage: sorted(choose(self._plans[stage].to_insert, apart[stage])) for stage in group}
-            if any(stage.moving_parents for stage in group):
+            if any(stage.moving_parents or stage.orphans for stage in group):
                 await self._screen(batch, partial(moved_keys.for_insert, self._plans))
             await self._write(batch, write, screening.for_insert)
 
@@ -217,7 +217,7 @@ class RowWriter:
                 missed.update(set(batch[stage]).difference(written))
 
         batch = await self._screen({stage: rows}, partial(screening.for_key_change, columns))
-        if stage.moving_parents:
+        if stage.moving_parents or stage.orphans:
             await self._screen(batch, partial(moved_keys.for_update, self._plans, columns))
         await self._write(batch, write, partial(screening.for_update, columns))
         cascaded = NO_COLUMNS if unguarded else _cascaded_columns(stage) & columns

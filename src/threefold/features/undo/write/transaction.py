@@ -194,7 +194,7 @@ class WriteTransaction:
         """
         number = int(await self.session.value("SELECT pg_current_xact_id()::text"))
         now, by = self.audit.clock.now(), order.author.name
-        entry = AuditEntry(now, by, report.database, order.action, number, report.rows_written, confirmed=False)
+        entry = AuditEntry(now, by, report.database, order.action, number, report.rows_written, False, order.at)
         self.audit.append(entry)
         if problem := await self._send_commit():
             raise Unavailable(

@@ -17,13 +17,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.features.undo.application_rules import ApplicationRules
-from threefold.features.undo.images import WHOLE_RECOVERY_HINT, TableImages
+from threefold.features.undo.images import WHOLE_RECOVERY_HINT, PastRows, TableImages
+from threefold.features.undo.log.row_lives import LaterLog
 from threefold.features.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.features.undo.tables import DatabaseCatalog, UserTable, same_columns, slow_search_notes
 from threefold.features.undo.undo_session import LacksPrivileges, UndoSession
 from threefold.features.undo.write import chosen_rows
 from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.moved_keys import different_rows, find_reassigned
+from threefold.features.undo.write.reused_keys import Lineage, find_strangers
 from threefold.features.undo.write.stage import StageTable, among, in_order, link
 from threefold.features.undo.write.statements import digest, equals, follow_keys, numbered, text_array
 from threefold.features.undo.write.trigger_source import is_log
@@ -33,6 +35,7 @@ from threefold.kernel.output.sql_text import identifier
 
 # Locking a row needs UPDATE, and so does the correction of a returned row.
 _NEEDED: Final = {
+    UNTOUCHED: {"SELECT"},
     UPDATED: {"SELECT", "UPDATE"},
     DELETED: {"SELECT", "UPDATE", "INSERT"},
     INSERTED: {"SELECT", "UPDATE", "DELETE"},
@@ -54,11 +57,13 @@ _ABLE_ROLE: Final = """
     ORDER BY rolsuper, r.oid NOT IN (SELECT relowner FROM needed), r.oid LIMIT 1"""
 
 
-async def load_stage(session: UndoSession, images: TableImages, live: UserTable) -> StageTable:
+async def load_stage(
+    session: UndoSession, images: TableImages, live: UserTable, prefix: str = "threefold"
+) -> StageTable:
     """Copy one table's images into a new stage in the live database, which is dropped when the transaction ends."""
     names = list(images.table.columns)
     places = {name: names.index(past.name) for name, past in same_columns(images.table, live).items()}
-    stage = StageTable(live, f"pg_temp.threefold_{images.table.oid}", places, images.wide)
+    stage = StageTable(live, f"pg_temp.{prefix}_{images.table.oid}", places, images.wide)
     values = ["b", "a"] if images.wide else [f"{side}{place}" for side in "ba" for place in range(len(names))]
     keys = sorted({f"k{places[name]}" for unique in live.uniques for name in unique.columns if name in places})
     columns = "".join(f", {name} {'text[]' if name in {'b', 'a'} else 'text'}" for name in values + keys)
@@ -74,7 +79,10 @@ async def pair_rows(session: UndoSession, stage: StageTable) -> None:
 
     Call `count_rows` for the parents' stages first.
     """
-    await session.run(_pair_by_key(stage) if stage.key else _cancel_equal_rows(stage))
+    if stage.key:
+        stage.paired = set(await session.column(_pair_by_key(stage)))
+    else:
+        await session.run(_cancel_equal_rows(stage))
 
 
 async def _usable_key(session: UndoSession, stage: StageTable, images: TableImages) -> tuple[str, ...]:
@@ -113,8 +121,8 @@ def _pair_by_key(stage: StageTable) -> str:
         WITH paired AS (
             UPDATE {stage.sql} c SET kind = CASE WHEN {equal} THEN '{UNTOUCHED}' ELSE '{UPDATED}' END, {assignments}
             FROM {stage.sql} i WHERE c.kind = '{DELETED}' AND i.kind = '{INSERTED}' AND {same}
-                AND NOT ({different_rows(stage)}) RETURNING i.n)
-        DELETE FROM {stage.sql} s USING paired WHERE s.n = paired.n"""
+                AND NOT ({different_rows(stage)}) RETURNING i.n, c.n AS kept)
+        DELETE FROM {stage.sql} s USING paired WHERE s.n = paired.n RETURNING kept"""
 
 
 def _cancel_equal_rows(stage: StageTable) -> str:
@@ -275,6 +283,8 @@ class WriteScope:
 
     images: Sequence[TableImages]
     catalog: DatabaseCatalog
+    lineage: PastRows
+    later: LaterLog
     table: UserTable | None = None
     keys: Sequence[str] = ()
     remove_created: bool = False
@@ -322,9 +332,13 @@ async def prepare(live: LiveRows, scope: WriteScope, rules: ApplicationRules) ->
     for parent in [parent for stage in stages if kinds[stage] for _, parent in stage.moving_parents]:
         kinds[parent] = kinds[parent] or [UPDATED]  # its rows have to be found, also if they are not chosen
     await check_rights(session, {stage.table: each for stage, each in kinds.items()})
+    writing = [stage for stage in stages if kinds[stage]]
+    for stage in writing:
+        check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
+    await find_strangers(live, writing, await _load_lineage(session, scope, writing), scope.later)
     for stage in stages:
         if kinds[stage]:
-            check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
+            stage.gone |= stage.replaced & stage.rows[UPDATED]
             await locate(session, stage)
         if scope.restore:
             await chosen_rows.take_live_as_after(live, stage)
@@ -334,6 +348,22 @@ async def prepare(live: LiveRows, scope: WriteScope, rules: ApplicationRules) ->
         await chosen_rows.leave_out_erased(session, stage, rules)
     replaced = [stage for stage, images in sources.items() if images.emptied or images.table.oid != stage.table.oid]
     return PreparedStages(stages, removing, replaced, [*notes, *_notes(scope, stages, removing)])
+
+
+async def _load_lineage(session: UndoSession, scope: WriteScope, stages: Sequence[StageTable]) -> Lineage:
+    """Stage the past rows of these tables and of their ancestors, and return the rows' numbers by their addresses."""
+    needed = {table for stage in stages for table in stage.table.with_ancestors}
+    tables = {
+        images: table
+        for images in scope.lineage.tables.values()
+        if (table := scope.catalog.counterpart(images.table)) and table in needed
+    }
+    if tables:
+        await check_rights(session, dict.fromkeys(tables.values(), (UNTOUCHED,)))
+    return {
+        await load_stage(session, images, table, "threefold_past"): scope.lineage.numbers[images.table.name]
+        for images, table in tables.items()
+    }
 
 
 async def _separate_tenants(session: UndoSession, stages: Sequence[StageTable]) -> None:
