@@ -269,6 +269,16 @@ async def test_the_first_moment_is_accepted_as_it_is_shown(here):
     assert "later time" not in refused.value.hint
 
 
+async def test_find_ranks_the_record_that_was_asked_for_first(here):
+    await here.sql("""CREATE TABLE ranked (id int PRIMARY KEY, a text, b text); INSERT INTO ranked VALUES
+        (1, 'Client 590', ''), (59, 'Ada Client 57', ''), (3, 'Ada Client 59', ''), (4, '59', 'Client'),
+        (5, 'client 59', '')""")
+    moment = await here.now()
+    for limit, keys in ((9, ["5", "4", "3", "59", "1"]), (1, ["5"])):
+        found = await here.records.find(SILENT, "Client 59", moment, "ranked", limit)
+        assert [row.key for row in found.rows] == keys
+
+
 async def test_find_allows_accents_if_no_row_has_the_words_as_typed(here):
     await here.sql("""CREATE TABLE names (id int PRIMARY KEY, v text, city text);
         INSERT INTO names VALUES (1, 'MÜLLER', 'Bonn'), (2, 'René', 'Łódź'), (3, 'Rene', NULL)""")

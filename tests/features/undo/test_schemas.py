@@ -122,6 +122,19 @@ async def test_concurrent_write_is_not_taken_for_the_effect_of_a_trigger(engine)
     assert "2,b" in all_rows(engine.client)["t"]
 
 
+async def test_a_key_that_is_taken_during_the_undo_gets_no_children(engine) -> None:
+    before = f"{TWO_ROWS}; CREATE TABLE c (t int REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES (2)"
+    await _record(engine, before, "DELETE FROM t WHERE id = 2")
+
+    async def take_key(statement, run):
+        if statement.startswith("SET CONSTRAINTS"):
+            engine.client.execute("INSERT INTO t VALUES (2, 'new') ON CONFLICT DO NOTHING")
+        return await run()
+
+    await engine.write(Choice(), interceptor=take_key)
+    assert all_rows(engine.client) == {"t": ["1,a", "2,new"], "c": []}
+
+
 async def test_undo_can_be_undone(engine) -> None:
     client, choice = engine.client, Choice(remove_created=True)
     await _record(engine, TWO_ROWS, "DELETE FROM t WHERE id = 1; UPDATE t SET a = 'bad'; INSERT INTO t VALUES (3, 'c')")

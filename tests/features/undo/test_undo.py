@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import re
 import signal
-from datetime import timedelta
+from dataclasses import replace
+from datetime import datetime, timedelta
 from functools import partial
 
 import pytest
@@ -14,9 +15,10 @@ import pytest_asyncio
 from tests.support import ROOT
 from tests.support.postgres.cluster import WITH_NEWEST, cluster
 from tests.support.postgres.wal_log import commit
-from tests.support.undo.site import SILENT, counts, records_site, transaction_id
+from tests.support.undo.site import AUTHOR, SILENT, counts, records_site, transaction_id
 from tests.support.waiting import until
 from threefold.cli.records.records_view import write_report
+from threefold.features.undo.records_results import RestoreRequest
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.slow]
@@ -166,6 +168,21 @@ async def test_restore_brings_one_record_with_its_rows(here):
         await here.restore("t", 1, moment + timedelta(hours=1))
 
 
+async def test_a_restore_overwrites_only_what_its_preview_has_shown(here):
+    moment = (await here.now()).isoformat()
+    wrong = await here.commit("UPDATE t SET v = 'bad'")
+    blind = here.start("restore", "t", 1, "--to", moment, "--apply")
+    assert await blind.ended() == 3
+    assert blind.output.index(f"records undo {wrong} --table") < blind.output.index("--confirm")
+    await here.sql("UPDATE t SET v = 'newer' WHERE id = 1")
+    request = RestoreRequest("t", ("1",), datetime.fromisoformat(moment), apply=True)
+    shown = re.search(r"--confirm (\w+)", blind.output)[1]
+    again = await here.records.restore(SILENT, replace(request, confirm=shown), AUTHOR)
+    assert (again.applied, again.instead.transaction, (await rows(here))[0]) == (False, wrong, (1, "newer"))
+    await here.json("restore", "t", 1, "--to", moment, "--confirm", again.code, "--apply")
+    assert (await rows(here))[0] == (1, "a")
+
+
 async def test_rows_return_only_to_their_own_parent_also_after_its_undo(here):
     await here.sql("CREATE TABLE c (t int REFERENCES t); INSERT INTO c VALUES (1), (2), (3)")
     children = await here.commit("DELETE FROM c")
@@ -242,14 +259,14 @@ async def test_requests_that_cannot_work_name_the_cause(here):
 
 async def test_the_documented_role_suffices_and_is_checked_before_the_recovery(here):
     wrong = await here.commit("UPDATE t SET v = 'x'; DELETE FROM t WHERE id = 1; INSERT INTO t VALUES (9, 'z')")
-    create, *grants = re.search(r"```sql\n(.*?)```", HOWTO.read_text(), re.DOTALL)[1].splitlines()
-    await here.sql(create)
+    create, _password, *grants = re.search(r"```sql\n(.*?)```", HOWTO.read_text(), re.DOTALL)[1].splitlines()
+    await here.sql(f"{create} ALTER ROLE threefold_records PASSWORD '...'")
     dsn = f"host=127.0.0.1 port={here.site.primary.server.port} user=threefold_records dbname=postgres"
     role = {"THREEFOLD_RECORDS__DSN": dsn, "THREEFOLD_RECORDS__PASSWORD": "env:WORD", "WORD": "..."}
 
     async def refusal(*options):
         error = await here.json("undo", wrong, *options, **role)
-        assert (error["exit_code"], "restore" in error["steps"]) == (3, False)
+        assert (error["exit_code"], "restore" in error["steps"]) == (3, False), error
         return error["hint"]
 
     assert 'GRANT INSERT, SELECT, UPDATE ON "public"."t" TO "threefold_records";' in await refusal()

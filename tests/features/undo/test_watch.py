@@ -19,7 +19,11 @@ from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
 from tests.support.waiting import Polls
 from threefold.features.undo.alerts.log_follower import LogFollower
+from threefold.features.undo.records_results import Author, UndoRequest
+from threefold.features.undo.undo_wiring import open_records
 from threefold.features.undo.watcher_beacon import read_state
+from threefold.kernel.errors import Refused
+from threefold.kernel.output.progress import NoProgress
 from threefold.kernel.protocols.webhook_signature import sign
 
 TABLES = "".join(
@@ -236,17 +240,22 @@ async def test_watcher_follows_a_new_timeline_and_a_new_part(receiver) -> None:
         await server.stop("fast")
         shutil.copytree(server.data_dir, copy, symlinks=True)
         await server.start()
-        await commit(env.primary, "DELETE FROM large")
+        discarded = await commit(env.primary, "DELETE FROM large")
         protecting.kill()
         await server.stop("immediate")
         shutil.rmtree(server.data_dir)
         copy.rename(server.data_dir)
         await server.start()
         await env.protect()
-        await commit(env.primary, "DELETE FROM small")
+        assert await commit(env.primary, "DELETE FROM small") == discarded
+        await env.status_when(lambda status: not any(alert["command"] for alert in status["alerts"]))
+        async with env.parts() as parts, open_records(parts) as records:
+            with pytest.raises(Refused, match="not in this database's history"):
+                await records.undo(NoProgress(), UndoRequest(discarded), Author("Tess"))
         watcher.signal(signal.SIGCONT)
         _, earlier, newest = await receiver.alerts(3, watcher)
         assert (earlier["rows"], earlier["command"], newest["rows"]) == (3000, "", 100)
+        await _until_saved(env, lambda state: len(state.alerts) == 3 and not state.alerts[0].command)
 
 
 @pytest.mark.slow

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager, nullcontext
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from types import SimpleNamespace
@@ -131,6 +131,8 @@ class Engine:
             scope = WriteScope(images, catalog, self._images.lineage, later, table, choice.keys, choice.remove_created)
         audit = AuditFile(self.primary.folder / "audit.jsonl", SystemClock())
         order = WriteOrder(scope, "test", Author("test"), apply, None, datetime.now(UTC))
+        if choice.restore and apply:
+            order = replace(order, confirm=(await self.write(choice, apply=False))["code"])
         with _intercepted(self._live.connection, interceptor) if interceptor else nullcontext():
             return asdict(await WriteTransaction(self._live, _RULES, audit, _TIMEOUTS).run(order))
 
@@ -217,8 +219,8 @@ def remove_referenced_rows(patch: pytest.MonkeyPatch) -> None:
 
 
 def ignore_triggers(patch: pytest.MonkeyPatch) -> None:
-    async def no_effects(_) -> TriggerEffects:
-        return TriggerEffects()
+    async def no_effects(trial) -> TriggerEffects:
+        return TriggerEffects(trial._states)
 
     patch.setattr(TriggerTrial, "run", no_effects)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from contextlib import asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import psycopg
 
@@ -44,7 +44,12 @@ class RecordsSite:
         return await self.records.undo(SILENT, UndoRequest(transaction, apply=apply, **options), author)
 
     async def restore(self, table, key, to):
-        return await self.records.restore(SILENT, RestoreRequest(table, (str(key),), to, apply=True), AUTHOR)
+        report = await self.records.restore(SILENT, request := RestoreRequest(table, (str(key),), to, True), AUTHOR)
+        return (
+            report
+            if report.applied
+            else await self.records.restore(SILENT, replace(request, confirm=report.code), AUTHOR)
+        )
 
     def start(self, *arguments, **environment):
         here = self.site

@@ -34,6 +34,8 @@ class WholeCommand:
     async def write(self, choice: Choice, *, apply: bool = True) -> Report:
         if choice.restore:
             words = ["restore", choice.table, *choice.keys, "--to", self._moment]
+            if apply:
+                words += ["--confirm", (await self.write(choice, apply=False))["code"]]
         else:
             words = ["undo", self._transaction, *(f"--key={key}" for key in choice.keys)]
             words += [f"--table={choice.table}"] * bool(choice.table) + ["--remove-created"] * choice.remove_created

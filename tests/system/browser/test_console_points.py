@@ -91,6 +91,11 @@ async def test_a_copy_of_a_typed_moment_takes_four_clicks_and_outlives_the_conso
         assert person.clicks == 4
         await _check(person, "recover-result")
         assert person.console_errors() == []
+        await page.goto(running.url("/points"))
+        await page.get_by_label("Moment", exact=True).fill("10/01/2026 00:29")
+        await person.press("Preview the copy")
+        await _sees(person, "2026-01-10T00:29:00")  # the hint repeats the time, although the zone is not UTC
+        await _check(person, "ambiguous-moment")
     (copy,) = _copies(here)
     assert _paths_in(copy) == ["offer.pdf"]
     assert (copy.files / "attachments/offer.pdf").read_bytes() == b"before"

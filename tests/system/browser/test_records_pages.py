@@ -130,7 +130,6 @@ async def test_a_deleted_customer_is_found_by_name_and_restored(shop: Site, user
     await expect(page.locator("tbody td")).to_have_text(["Ulm", "Bonn"])
     await user.press("Restore this version")
     await _check(user, "2 rows will change", "restore")
-    await expect(page.get_by_label("Summary")).to_contain_text("overwrites later edits")
     await user.press("Apply")
     await user.sees_heading("2 rows changed")
     restored = "SELECT city, item FROM customers c JOIN orders ON customer = c.id WHERE c.id = 50"
@@ -138,3 +137,27 @@ async def test_a_deleted_customer_is_found_by_name_and_restored(shop: Site, user
     await user.press("Take this back")
     await user.sees_heading("2 rows will change")
     await expect(page.get_by_text("1 to remove")).to_have_count(2)
+
+
+async def test_a_restore_shows_a_new_preview_after_an_edit(shop: Site, user: Person) -> None:
+    page, sql = user.page, shop.primary.sql
+    await sql("INSERT INTO customers VALUES (60, 'Vogel', 'Ulm'); INSERT INTO orders VALUES (60, 60, 'Rice')")
+    moment = (await sql("SELECT now()"))[0][0]
+    wrong = await commit(shop.primary.dsn(), "UPDATE customers SET city = 'X' WHERE id = 60")
+    await page.get_by_role("link", name="Search", exact=True).click()
+    await page.get_by_label("Name or text").fill("Vogel")
+    await page.get_by_label("Time").fill(f"{moment.astimezone(ZoneInfo('Asia/Karachi')):%d.%m.%Y, %H:%M:%S.%f}")
+    await user.press("Search")
+    await user.press("Preview the restore")
+    await user.sees_heading("1 row will change")
+    await sql("UPDATE orders SET item = 'Tea' WHERE id = 60")
+    await user.press("Apply")
+    await _check(user, "2 rows will change", "restore-again")
+    await expect(page.get_by_label("Summary")).to_contain_text("Nothing was changed")
+    await expect(page.get_by_label("Summary").get_by_role("button").first).to_contain_text(f"transaction {wrong}")
+    await user.press("Preview the undo")
+    await user.sees_heading("Preview of the undo")
+    await user.press("Apply")
+    await user.sees_heading("1 row changed")
+    restored = "SELECT city, item FROM customers c JOIN orders ON customer = c.id WHERE c.id = 60"
+    assert await sql(restored) == [("Ulm", "Tea")]

@@ -96,6 +96,9 @@ class UndoOptions(RecordsOptions, work="run:undo"):
         list[str] | None,
         typer.Option("--key", help=f"Only the row with this key. Can be repeated. {_KEY}", metavar="KEY"),
     ] = None
+    at: Annotated[
+        str | None, typer.Option(help="Its time, if a recovery has given its id to a second one.", metavar="TIME")
+    ] = None
     remove_created: Annotated[
         bool, typer.Option("--remove-created", help="Also remove created rows that are unchanged and unreferenced.")
     ] = False
@@ -134,7 +137,7 @@ class HistoryOptions(RecordsOptions, work="run:history"):
 class RecordsRestoreOptions(RecordsOptions, work="run:restore"):
     """Restore records as they were at a moment, with the rows that referenced them.
 
-    Unlike undo, it also sets back later edits of these rows. It removes no row.
+    Unlike undo, it also sets back later edits of these rows, as far as its preview has shown them. It removes no row.
 
     [bold]Example:[/]
 
@@ -144,6 +147,9 @@ class RecordsRestoreOptions(RecordsOptions, work="run:restore"):
     table: TableName
     keys: Annotated[list[str], typer.Argument(help=f"The records' keys. {_KEY}", metavar="KEY...")]
     to: Annotated[str, typer.Option(help=f"The moment to restore: {_MOMENT}.", metavar="TIME")]
+    confirm: Annotated[
+        str | None, typer.Option(help="The preview's code, which --apply needs to overwrite values.", metavar="CODE")
+    ] = None
     restore_files: RestoreFiles = False
     apply: Apply = False
     rows: Rows = None

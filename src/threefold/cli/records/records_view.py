@@ -32,7 +32,7 @@ from threefold.features.undo.records_results import (
     TableReport,
     WriteReport,
 )
-from threefold.features.undo.undo_words import with_options
+from threefold.features.undo.undo_words import command_words, with_options
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso
 
@@ -91,11 +91,17 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
         yield f"[green]Done:[/] {rows} written. To take this back:"
         yield _command(["undo", str(report.new_transaction), *["--remove-created"] * _inserts(report)], options)
     else:
-        if report.transaction is None and any(table.updated_back for table in report.tables):
-            yield "[yellow]A restore also sets back later edits of these rows.[/] An undo keeps them."
+        yield from _undo_instead(report, options)
         rows += f" and {plural(restorable, 'file')}" if restorable else ""
         yield f"[yellow]This is a preview: nothing was changed.[/] To write {rows}:"
         yield _command(with_options(list(words), *["--restore-files"] * bool(restorable), "--apply"), options)
+
+
+def _undo_instead(report: WriteReport, options: str) -> Lines:
+    if report.overwrites:
+        yield "[yellow]A restore also sets back later edits of these rows.[/] An undo keeps them."
+    if report.instead:
+        yield _command(command_words(report.instead), options)
 
 
 def _summary(report: WriteReport) -> Lines:
@@ -212,7 +218,7 @@ def search_result(found: SearchResult, options: str) -> Lines:
     if found.more:
         yield "There are more rows: add a word, --table or --limit."
     if first := next((match for match in found.rows if match.key), None):
-        yield "To see what happened to a row:"
+        yield f"To see what happened to {'the first' if first is found.rows[0] else 'a'} row:"
         yield _command(["history", first.table, first.key, "--since", iso(found.at)], options)
     elif not found.rows:
         yield "Try a part of the text, another time with --at, or another --database."

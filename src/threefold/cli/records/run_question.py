@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from datetime import UTC, datetime, tzinfo
+from datetime import datetime, tzinfo
 from functools import cache
 from getpass import getpass
 from pathlib import Path
@@ -19,7 +19,7 @@ from threefold.cli.records.options import RecordsOptions
 from threefold.cli.records.records_view import known_change, wrapped
 from threefold.cli.shared.common import ask_opener, execute, naming_stopped_stores
 from threefold.cli.shared.output import Output
-from threefold.features.undo.names import parse_moment
+from threefold.features.undo.names import parse_local_moment
 from threefold.features.undo.records_results import AuditEntry
 from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_session import NeedsLogin, PasswordRequired, RoleLogin, RoleLoginRejected
@@ -29,7 +29,6 @@ from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence
-from threefold.kernel.parsing.time_text import check_not_repeated
 from threefold.protect.components import open_parts
 
 _MAX_PROMPTS: Final = 4
@@ -151,11 +150,7 @@ def _interrupted(commit: AuditEntry | None) -> ThreefoldError:
 def local_moment(text: str) -> datetime:
     """Parse a moment. A time without a zone is one of this machine. Raises BadInput."""
     now = SystemClock().now()
-    zone = _local_zone() or now.astimezone().tzinfo
-    at = parse_moment(text, now, zone)
-    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
-        check_not_repeated(at.astimezone(zone))
-    return at
+    return parse_local_moment(text, now, _local_zone() or now.astimezone().tzinfo)
 
 
 def _local_zone() -> tzinfo | None:

@@ -18,10 +18,10 @@ from zoneinfo import ZoneInfo
 from threefold.features.cost.measurements import last_recovery
 from threefold.features.drill.reports.stored_reports import StoredReports
 from threefold.features.drill.stored_estimate import reported_files
-from threefold.features.undo.names import parse_moment
+from threefold.features.undo.names import parse_local_moment
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.output.words import duration, size
-from threefold.kernel.parsing.time_text import check_not_repeated, clean, iso
+from threefold.kernel.parsing.time_text import clean, iso
 from threefold.protect.components import Components
 from threefold.protect.production.open_fork import OpenFork
 from threefold.recover.before.first_questions import points_of_all_parts
@@ -171,11 +171,7 @@ def read_target(text: str, zone_name: str, now: datetime) -> Target:
         return Latest()
     with suppress(BadInput):
         return parse_target(text)
-    zone = _zone(zone_name)
-    at = parse_moment(text, now, zone)
-    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
-        check_not_repeated(at.astimezone(zone))
-    return Time(at.replace(microsecond=0))
+    return Time(parse_local_moment(text, now, _zone(zone_name)).replace(microsecond=0))
 
 
 def target_text(target: Target) -> str:

@@ -66,7 +66,8 @@ def recorded(console: RunningConsole, entry: ConsoleJob, apply: RecordsJob) -> I
             yield
             state = "done"
             if isinstance(report := apply.result, WriteReport):
-                line = {"type": "result", "rows": report.rows_written, "new_transaction": report.new_transaction}
+                rows = report.rows_written if report.applied else 0
+                line = {"type": "result", "rows": rows, "new_transaction": report.new_transaction}
         except ThreefoldError as error:
             state, line = "failed", {**error_json(error), "type": "error"}
             raise

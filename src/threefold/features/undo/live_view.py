@@ -32,6 +32,7 @@ _LOGIN: Final = """
     SELECT datname, oid, ARRAY(SELECT rolname::text FROM pg_roles WHERE rolsuper ORDER BY NOT rolcanlogin, oid),
            current_setting('TimeZone'), current_setting('IntervalStyle')
     FROM pg_database WHERE datname = current_database()"""
+_TIMELINE: Final = "SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8) WHERE NOT pg_is_in_recovery()"
 _FILES_EXIST: Final = "SELECT $1::oid[] <@ ARRAY(SELECT pg_relation_filenode(oid) FROM pg_class)"
 
 
@@ -134,7 +135,8 @@ async def find_transaction(
         await past.clock.sleep(_LOG_PAUSE_S if attempt else 0)
         stored = await past.open(progress)
         await check_same_server(live, stored)
-        if logged := await stored.scanner.transaction(number % 2**32):
+        is_current = await live.value(_TIMELINE) in {None, f"{stored.log.extent.timeline:08X}"}
+        if is_current and (logged := await stored.scanner.transaction(number % 2**32)):
             return stored, logged
     raise NotFound(
         f"the log has no commit of transaction {number}: it is a subtransaction, or has not reached the stores",

@@ -101,6 +101,14 @@ def parse_moment(text: str, now: datetime, zone: tzinfo | None = None) -> dateti
         raise BadInput(f"not a time: {text!r}", hint=_HINT) from None
 
 
+def parse_local_moment(text: str, now: datetime, zone: tzinfo | None) -> datetime:
+    """Read a moment like `parse_moment`, but refuse a local time that occurs twice when the clocks change."""
+    at = parse_moment(text, now, zone)
+    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
+        time_text.check_not_repeated(at.astimezone(zone))
+    return at
+
+
 def _parse(text: str, now: datetime, zone: tzinfo | None) -> datetime:
     """Try each accepted form of a typed moment in turn. A time of day alone means its last occurrence."""
     plain = time_text.clean(text)

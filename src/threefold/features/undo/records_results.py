@@ -33,6 +33,7 @@ class UndoRequest:
     apply: bool = False
     rows: int | None = None  # the number of examples for each table and outcome
     restore_files: bool = False
+    at: datetime | None = None  # of the commit: after a recovery, two transactions can have one number
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +46,7 @@ class RestoreRequest:
     apply: bool = False
     rows: int | None = None  # the number of examples for each table and outcome
     restore_files: bool = False
+    confirm: str | None = None  # the ``code`` of the preview
 
 
 class RowOutcome(StrEnum):
@@ -216,6 +218,13 @@ class WriteReport:
     left_out: tuple[LeftOutRows, ...] = ()
     files: tuple[FilesReport, ...] = ()
     summary: str = ""
+    code: str | None = None  # of a restore: stands for the rows that it writes, and the values that it overwrites
+    instead: UndoRequest | None = None  # for a restore that overwrites: the undo that keeps newer work
+
+    @property
+    def overwrites(self) -> bool:
+        """Tell whether this is a restore that sets existing rows back, and so overwrites any later edits."""
+        return self.transaction is None and any(table.updated_back for table in self.tables)
 
     @property
     def rows_written(self) -> int:

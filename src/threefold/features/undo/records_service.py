@@ -113,6 +113,8 @@ class RecordsService:
         )
         marks = partial(audit_marks, self._audit.readable_entries())
         found = found.with_each(lambda each: replace(each, marks=marks(each.transaction, each.database, each.at)))
+        if stored.log.extent.earlier:
+            found = found.with_each(lambda each: replace(each, command=f"{each.command} --at {iso(each.at)}"))
         notes = () if stored.snapshots else ("an undo needs an earlier snapshot, and there is none yet",)
         return replace(found, notes=found.notes + notes)
 
@@ -189,6 +191,7 @@ class RecordsService:
         async with self._lock:
             live = await _admitted(await self._find_live(None, login))
             stored, logged, database = await self._locate(live, request.transaction, progress)
+            await self._check_meant(request, stored, logged, progress)
             async with self._view(await self._find_live(database, login)) as view:
                 try:
                     table = await _check_undo(view, logged, request)
@@ -211,7 +214,8 @@ class RecordsService:
     ) -> WriteReport:
         """Set chosen records, and the rows that referenced them, back to their values at an earlier moment.
 
-        Without ``request.apply`` the write is tried and rolled back, as a preview.
+        Without ``request.apply`` the write is tried and rolled back, as a preview. So is an apply that no preview has
+        shown (`WriteOrder.allows`).
         """
         if request.apply:
             self._audit.check()
@@ -226,8 +230,13 @@ class RecordsService:
                 scope = WriteScope(list(images.tables.values()), view.catalog, images.lineage, later, restore=True)
                 action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
                 notes = slow_search_notes(images.searched)
-                order = WriteOrder(scope, action, author, request.apply, None, request.to, notes)
-                return await self._write(view, order, request, progress)
+                order = WriteOrder(scope, action, author, request.apply, None, request.to, notes, request.confirm)
+                report = await self._write(view, order, request, progress)
+        if report.overwrites and not report.applied and len(request.keys) == 1:
+            with suppress(Refused):  # its values are not shown
+                history = await self.history(progress, request.table, request.keys[0], request.to, login)
+                return replace(report, instead=_undo_of(history, view.rules))
+        return report
 
     @property
     def last_commit(self) -> AuditEntry | None:
@@ -306,6 +315,17 @@ class RecordsService:
                 f"transaction {number} changed database {database}, not {own}", hint="name it with --database"
             )
         return stored, logged, database
+
+    async def _check_meant(
+        self, request: UndoRequest, stored: StoredPast, logged: LoggedTransaction, progress: Progress
+    ) -> None:
+        """Raise Refused if the request may mean a transaction that a recovery has discarded, and not ``logged``."""
+        meant = request.at or await self._past.discarded_commit(stored, logged.commit, progress)
+        if meant and not (request.at and abs(meant - logged.commit.at) < timedelta(seconds=1)):
+            raise Refused(
+                f"transaction {request.transaction} of {iso(meant)} is not in this database's history",
+                hint=f"another save has that number now. To take back that one, add `--at {iso(logged.commit.at)}`",
+            )
 
     async def _images(
         self, view: LiveView, stored: StoredPast, logged: LoggedTransaction, progress: Progress
@@ -451,6 +471,16 @@ async def _check_restore(view: LiveView, request: RestoreRequest) -> UserTable:
         view.session, {each: [DELETED] for each in view.catalog if each in below and view.rules.writes(each)}
     )
     return table
+
+
+def _undo_of(history: RowHistory, rules: ApplicationRules) -> UndoRequest | None:
+    """Return the undo of a record's first deletion, or else of its first edit. Returns None if it has neither."""
+    changes = [version for version in history.versions if version.action in {"updated", "deleted"}]
+    deletions = [version for version in changes if not version.values or rules.deletion_mark in version.changed]
+    for wrong in deletions + changes:
+        if wrong.transaction:
+            return UndoRequest(wrong.transaction, history.table, (history.key,), at=wrong.at)
+    return None
 
 
 def _with_descendants(table: UserTable) -> frozenset[UserTable]:

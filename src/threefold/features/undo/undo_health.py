@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -24,6 +24,7 @@ from threefold.kernel.machine.machine_id import process_state
 from threefold.kernel.output.words import duration, plural
 from threefold.protect.primary.active_site import PrimaryAddress
 from threefold.protect.production.succession import Succession
+from threefold.protect.reports.leader_beacon import LeaderStatus
 from threefold.protect.reports.lost_commits import LossCount
 from threefold.storage.quorum.history import EarlierPart
 
@@ -49,6 +50,12 @@ class Watcher:
     alerts: list[Alert]
     beacon: WatchState
 
+    def seen_by(self, leader: LeaderStatus | None) -> Watcher:
+        """Take the undo out of the alerts if the log has a new part that the watcher has not reached."""
+        if leader is None or leader.part <= self.beacon.part:
+            return self
+        return replace(self, alerts=[alert.of_earlier_part() for alert in self.alerts])
+
 
 def watcher_of(seen: WatchSeen, now: datetime) -> Watcher:
     beacon = seen if isinstance(seen, WatchState) else WatchState("")
@@ -70,7 +77,7 @@ class UndoHealth(HealthFeature):
     json_after = "hosts"
 
     def json_fields(self, whole: SystemStatus) -> dict[str, object]:
-        watcher = whole.detail(Watcher)
+        watcher = whole.detail(Watcher).seen_by(whole.protection.leader)
         record = {
             "state": watcher.state,
             "reason": watcher.reason,
@@ -80,7 +87,7 @@ class UndoHealth(HealthFeature):
         return {"watcher": record, "alerts": [asdict(each) for each in watcher.alerts]}
 
     def closing_lines(self, whole: SystemStatus, scope: LineScope) -> list[StatusLine]:
-        watcher = whole.detail(Watcher)
+        watcher = whole.detail(Watcher).seen_by(whole.protection.leader)
         changes = _mass_change_lines(watcher)
         if not scope.is_brief:
             return [*changes, *watcher_lines(watcher)]

@@ -71,10 +71,12 @@ def command_words(request: UndoRequest | RestoreRequest) -> list[str]:
     """Return the arguments of `threefold records` that select the same rows as ``request``."""
     if isinstance(request, RestoreRequest):
         arguments, moment = [request.table, *request.keys], ["--to", iso(request.to)]
+        moment += ["--confirm", request.confirm] if request.confirm else []
         if any(each.startswith("-") for each in arguments):
             return ["restore", *moment, "--", *arguments]
         return ["restore", *arguments, *moment]
     words = ["undo", str(request.transaction), *(["--table", request.table] if request.table else [])]
+    words += ["--at", iso(request.at)] if request.at else []
     return (
         words
         + [word for each in request.keys for word in ("--key", each)]

@@ -7,7 +7,7 @@ an older copy repeats alerts but loses none.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from operator import attrgetter
 from typing import Any, Final
 
@@ -22,6 +22,7 @@ from threefold.storage.stores.store import ObjectStore
 
 KEY: Final = "beacons/alerts"
 BEACON_INTERVAL_S: Final = 30.0
+_EARLIER: Final = " (in an earlier part of the log)"
 
 
 @dataclass(slots=True)
@@ -42,6 +43,11 @@ class Alert:
     command: str
     pending: bool = False
     marks: list[str] = field(default_factory=list)
+
+    def of_earlier_part(self) -> Alert:
+        """Return the alert without its undo, because its transaction's id may be another one's in the newest part."""
+        summary = self.summary.removesuffix(_EARLIER) + _EARLIER
+        return replace(self, summary=summary, command="")
 
 
 @dataclass(slots=True)

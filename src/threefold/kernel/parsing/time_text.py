@@ -332,6 +332,8 @@ def _on(written: re.Match[str], since_midnight: timedelta, text: str) -> datetim
     else:
         first, second = int(parts["first"]), int(parts["second"])
         days = sorted({(first, second), (second, first)})
+        if parts["mark"] == "." and second <= 12:  # where dates have dots, the day comes first
+            days = [(second, first)]
     possible = []
     for month_number, day in days:
         try:

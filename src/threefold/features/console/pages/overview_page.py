@@ -227,7 +227,9 @@ def context_of(
         "recovery": recovery_time(snapshots, status, given.max_replay_s),
         "drill": last_drill(status),
         "charts": charts_of(history, status.at.timestamp()) if history else (),
-        "changes": [(each, _around(each.at)) for each in watcher.alerts[:_MAX_CHANGES]] if watcher else [],
+        "changes": [(each, _around(each.at)) for each in watcher.seen_by(status.leader).alerts[:_MAX_CHANGES]]
+        if watcher
+        else [],
         "watcher_lines": watcher_lines(watcher) if watcher else [],
     }
 

@@ -29,6 +29,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.machine.machine_id import this_machine
 from threefold.kernel.output.metrics import Metric
 from threefold.kernel.output.progress import NoProgress
+from threefold.kernel.parsing.time_text import iso
 from threefold.kernel.report import Report
 from threefold.postgres.wal.timeline import parse_history
 from threefold.recover.plan.recovery_log import LogExtent, OpenLog
@@ -229,8 +230,10 @@ class _Watcher:
         async with aclosing(self._detector.scan(scanner, self._state.position)) as steps:
             async for position, found in steps:
                 for each in found:
-                    alert = self._alert(each, extent, newest=newest)
-                    if not newest or await self._follows_snapshot(each, extent):
+                    alert = self._alert(each, extent)
+                    if not newest:
+                        self._raise(alert.of_earlier_part())
+                    elif await self._follows_snapshot(each, extent):
                         self._raise(alert)
                     elif each.change.at >= datetime.fromisoformat(self._state.since) + _FIRST_LOOKBACK:
                         self._raise(replace(alert, summary=alert.summary + _NO_UNDO, command=""))
@@ -255,6 +258,8 @@ class _Watcher:
         state = self._state
         if extent.part != state.part:
             state.position = int(extent.start)
+            state.alerts = [alert.of_earlier_part() for alert in state.alerts]
+            self._changed.set()
             self._detector = MassChangeDetector(self._setup.rules, self._setup.live)
         elif extent.timeline != state.timeline:
             switches = parse_history(extent.timeline, extent.history_files.get(extent.timeline, b"")).switches
@@ -264,13 +269,10 @@ class _Watcher:
             self._detector.restart()
         state.part, state.timeline = extent.part, extent.timeline
 
-    def _alert(self, found: DetectedChange, extent: LogExtent, *, newest: bool) -> Alert:
-        """Build the alert for a mass change, with the command that previews its undo.
-
-        An alert in an earlier part has no command, because its transaction's id may be another one's in the newest
-        part.
-        """
+    def _alert(self, found: DetectedChange, extent: LogExtent) -> Alert:
+        """Build the alert for a mass change, with the command that previews its undo."""
         change = found.change
+        time = f" --at {iso(change.at)}" if extent.earlier else ""
         return Alert(
             id=f"{extent.system_identifier:x}-{change.transaction}-{found.commit:x}",
             transaction=change.transaction,
@@ -279,8 +281,8 @@ class _Watcher:
             rows=change.rows,
             tables=[asdict(each) for each in change.tables[:_MAX_TABLES]],
             rule=found.rule,
-            summary=describe_tables(change.tables) + ("" if newest else " (in an earlier part of the log)"),
-            command=change.command + self._setup.command_options if newest else "",
+            summary=describe_tables(change.tables),
+            command=change.command + time + self._setup.command_options,
             pending=self._setup.send is not None,
         )
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -20,6 +21,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.parsing.time_text import iso
 from threefold.postgres.binaries import Binaries
+from threefold.postgres.wal.heap_events import TransactionEnd
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.plan.recovery_log import OpenLog, open_quorum_log
 from threefold.recover.plan.replay_plan import ReplayPlan, choose
@@ -115,6 +117,15 @@ class Past:
     async def open_log(self, progress: Progress) -> OpenLog:
         """Open the newest part of the log in the stores, up to its present end."""
         return await open_quorum_log(self._stores, self._keyring, self.clock, progress.note)
+
+    async def discarded_commit(self, stored: StoredPast, commit: TransactionEnd, progress: Progress) -> datetime | None:
+        """Return the time of another commit with the same id in an earlier part of the log, or None."""
+        for part in stored.log.extent.earlier:
+            with suppress(NotFound, Refused):  # it is pruned
+                log = await open_quorum_log(self._stores, self._keyring, self.clock, progress.note, part=part.number)
+                if (other := await LogScanner(log, progress).transaction(commit.xid)) and other.commit.at != commit.at:
+                    return other.commit.at
+        return None
 
     async def open(self, progress: Progress) -> StoredPast:
         """Open the log and list the snapshots, as the basis for one question."""

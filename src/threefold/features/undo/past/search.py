@@ -10,6 +10,7 @@ import unicodedata
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from operator import itemgetter
 from typing import Final
 
 from psycopg import errors
@@ -29,7 +30,7 @@ _ACCENTED: Final = "".join(map(chr, (*range(0xC0, 0x250), *range(0x1E00, 0x1F00)
 _WITHOUT_STROKE: Final = str.maketrans("ØøŁłĐđ", "OoLlDd")
 
 _MAX_CHARACTERS: Final = 200
-# The planner expects many matches and an early end at the LIMIT, so it would not start workers for a large table.
+# The planner expects many matches, so it would not start workers for a large table.
 _PARALLEL: Final = {"parallel_setup_cost": "0", "parallel_tuple_cost": "0"}
 
 
@@ -55,6 +56,26 @@ class WordMatch:
             multibyte = _any(f"octet_length({text}) > length({text})" for text in texts)
             tests.insert(sum(not _has_case(word) for word in words), multibyte)
         return f"({' AND '.join(tests)}) IS TRUE"
+
+    def rank(self, columns: Sequence[UserColumn]) -> str:
+        """Return SQL for a number that is the lower, the better a row fits the words.
+
+        Best is a value that is the text, then values that consist of its words, such as a first and a last name. Then
+        follow the text within a value, whole words anywhere, and parts of words.
+        """
+        words = ["".join(_forms(letter, accents=self.accents) for letter in word) for word in self.words]
+        text, others = r"\s+".join(words), rf"(?:\W|{'|'.join(words)})*"
+        ranks = (
+            [f"^{text}$"],
+            [f"^{others}{word}{others}$" for word in words],
+            [rf"(^|\W){text}($|\W)"],
+            [rf"(^|\W){word}($|\W)" for word in words],
+        )
+        cases = ""
+        for rank, patterns in enumerate(ranks):
+            tests = [_any(f"{column.text()} ~* {literal(pattern)}" for column in columns) for pattern in patterns]
+            cases += f" WHEN {' AND '.join(tests)} THEN {rank}"
+        return f"CASE{cases} ELSE {len(ranks)} END"
 
     def any_in(self, column: UserColumn) -> str:
         """Return the SQL condition that this column contains at least one of the words."""
@@ -145,38 +166,40 @@ async def _search_tables(
     limit: int,
     progress: Progress,
 ) -> tuple[list[Match], list[str]]:
-    """Make one pass over the tables for up to ``limit`` matching rows, and return them with notes.
+    """Make one pass over the tables for the ``limit`` best rows, and return them with notes.
 
-    Tables that others reference come first, because they hold the records. A locked table is skipped with a note.
+    Of equal rows, those of tables that others reference come first. A locked table is skipped with a note.
     """
-    found: list[Match] = []
+    found: list[tuple[int, Match]] = []
     locked = []
     heaps = [(table, heap) for table in sorted(tables, key=lambda each: -len(each.referrers)) for heap in table.heaps]
     progress.step("search", "searching with accents" if words.accents else "searching", total=len(heaps), unit="tables")
     for table, heap in heaps:
         try:
-            found += await _search_heap(past, table, heap, words, rules, limit - len(found))
+            found += await _search_heap(past, table, heap, words, rules, limit)
         except errors.LockNotAvailable:
             locked.append(table.name)
         except errors.UntranslatableCharacter:
             return [], ["the database's encoding cannot hold this text"]
         progress.advance(1)
     names = ", ".join(dict.fromkeys(locked))
-    return found, [f"tables that were locked at that time are not searched: {names}"] if names else []
+    best = [match for _, match in sorted(found, key=itemgetter(0))[:limit]]
+    return best, [f"tables that were locked at that time are not searched: {names}"] if names else []
 
 
 async def _search_heap(
     past: UndoSession, table: UserTable, heap: Heap, words: WordMatch, rules: ApplicationRules, limit: int
-) -> list[Match]:
-    """Return up to ``limit`` rows of one table or partition that contain all words and are not erased."""
+) -> list[tuple[int, Match]]:
+    """Return the ``limit`` best rows of one heap that contain all words and are not erased, with ranks."""
     columns = [column for column in table.columns.values() if words.applies_to(column)]
-    if not columns or not limit:
+    if not columns:
         return []
     erased = rules.erased(table.text_by_name) or "false"
     shown = ", ".join(f"CASE WHEN {words.any_in(column)} THEN {shortened(column.text())} END" for column in columns)
-    rows = await past.rows(f"""SELECT ARRAY[{table.texts(table.key)}]::text[], ARRAY[{shown}] FROM ONLY {heap.sql} t
-        WHERE {words.all_in(columns)} AND ({erased}) IS NOT TRUE LIMIT {limit}""")
+    rows = await past.rows(f"""SELECT ARRAY[{table.texts(table.key)}]::text[], ARRAY[{shown}], {words.rank(columns)}
+        FROM ONLY {heap.sql} t WHERE {words.all_in(columns)} AND ({erased}) IS NOT TRUE
+        ORDER BY 3, t.ctid LIMIT {limit}""")
     return [
-        Match(table.name, key_text(key), {c.name: value for c, value in zip(columns, values, strict=True) if value})
-        for key, values in rows
+        (rank, Match(table.name, key_text(key), {c.name: text for c, text in zip(columns, texts, strict=True) if text}))
+        for key, texts, rank in rows
     ]

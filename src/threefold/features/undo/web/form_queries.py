@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta, tzinfo
 from typing import Final, Literal
 from zoneinfo import ZoneInfo
 
-from threefold.features.undo.names import parse_moment
+from threefold.features.undo.names import parse_local_moment
 from threefold.features.undo.records_results import (
     Author,
     ChangeList,
@@ -26,7 +26,6 @@ from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_session import RoleLogin
 from threefold.kernel.errors import BadInput
 from threefold.kernel.output.progress import Progress
-from threefold.kernel.parsing.time_text import check_not_repeated
 from threefold.ui.web.undo.job_view import MAX_ROWS
 
 JobKind = Literal["changes", "find", "history", "undo", "restore"]
@@ -34,7 +33,7 @@ _FIELDS: Final = {
     "changes": ("since", "until", "table"),
     "find": ("text", "at", "table"),
     "history": ("table", "key", "since"),
-    "undo": ("transaction", "table", "keys", "remove_created", "rows", "restore_files"),
+    "undo": ("transaction", "table", "keys", "remove_created", "rows", "restore_files", "at"),
     "restore": ("table", "keys", "to", "rows", "restore_files"),
 }
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
@@ -96,6 +95,7 @@ def parse_query(kind: str, fields: Mapping[str, str], now: datetime) -> Query:
                 form.flag("remove_created"),
                 rows=form.rows(),
                 restore_files=form.flag("restore_files"),
+                at=form.optional_time("at"),
             )
         case _:
             return RestoreRequest(
@@ -165,15 +165,8 @@ class _Form:
         return self.fields[name]
 
     def time(self, name: str) -> datetime:
-        """Read a required field as a moment, in the form's time zone unless the text has its own.
-
-        Raises BadInput for a local time that occurs twice when the clocks change.
-        """
-        text, zone = self.text(name).strip(), self._zone()
-        at = parse_moment(text, self.now, zone)
-        if at != parse_moment(text, self.now, UTC):  # the text has no zone of its own
-            check_not_repeated(at.astimezone(zone))
-        return at
+        """Read a required field as a moment, in the form's time zone unless the text has its own."""
+        return parse_local_moment(self.text(name).strip(), self.now, self._zone())
 
     def optional_time(self, name: str) -> datetime | None:
         """Read a field as a moment, or return None if it is empty."""

@@ -20,7 +20,7 @@ from datetime import datetime
 from functools import partial
 from typing import Any, Final, Literal
 
-from threefold.features.undo.records_results import Author, LoggedChange, RestoreRequest, UndoRequest
+from threefold.features.undo.records_results import Author, LoggedChange, RestoreRequest, UndoRequest, WriteReport
 from threefold.features.undo.records_service import RecordsService
 from threefold.features.undo.undo_session import NeedsLogin, RoleLogin, RoleLoginRejected
 from threefold.features.undo.web.form_queries import Query, QueryResult, parse_query, run_query
@@ -386,6 +386,9 @@ class JobRunner:
                 raise RoleLoginRejected(f"the login of role {job.role} has expired", role=job.role, hint="log in again")
             try:
                 job.result = await run_query(await self._service.get(), query, job.progress, job.author, login)
+                if isinstance(query, RestoreRequest) and isinstance(job.result, WriteReport):
+                    job.query = replace(query, confirm=job.result.code)
+                    job.applies = job.result.applied  # an apply that meets an unseen edit becomes a preview
                 job.seconds = self._clock.monotonic() - began
             except (Damaged, asyncio.CancelledError):
                 await self._close_service()  # the key may have been rotated, or the past copy is incomplete

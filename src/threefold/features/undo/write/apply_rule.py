@@ -6,12 +6,12 @@ A row is locked by the statement that compares it, so no other transaction chang
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from psycopg import Rollback
 
-from threefold.features.undo.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
+from threefold.features.undo.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, RowObstacle, TablePlan
 from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.write import moved_keys, returned_rows, side_effects, statements
 from threefold.features.undo.write.live_rows import LiveRows
@@ -43,6 +43,7 @@ class _Comparison:
     states: Mapping[int, str]  # the columns' states of the updated rows that exist
     back: set[int]  # deleted rows that exist again as they were
     unchanged: Mapping[int, bool] | None  # whether each existing created row is unchanged; None: all are kept
+    altered: dict[int, Columns] = field(default_factory=dict)  # rows that are skipped: triggers change these columns
 
     @property
     def removable(self) -> set[int]:
@@ -53,12 +54,28 @@ class _Comparison:
 async def merge(live: LiveRows, stages: Sequence[StageTable], removing: Sequence[StageTable]) -> MergeResult:
     """Apply the rule of the undo to the chosen rows of all ``stages``, and write them in the open transaction.
 
-    ``removing`` are the stages whose created rows are removed. If a counter that a trigger keeps cannot get its old
-    value, the write is rolled back and repeated with that counter at its default (returned_rows.py).
+    ``removing`` are the stages whose created rows are removed. If triggers insist on other values in a row, the write
+    is rolled back and repeated without that row.
     """
     compared = {stage: await _compare(live, stage, remove=stage in removing) for stage in stages}
     states = {stage: each.states for stage, each in compared.items()}
     effects = await TriggerTrial(live, states, {stage: each.removable for stage, each in compared.items()}).run()
+    while True:
+        async with live.session.connection.transaction():
+            if merged := await _write_exactly(live, compared, effects):
+                return merged
+            raise Rollback
+
+
+async def _write_exactly(
+    live: LiveRows, compared: Mapping[StageTable, _Comparison], effects: TriggerEffects
+) -> MergeResult | None:
+    """Write the rows, and repair what triggers change in them. Returns None after it has added to ``altered``.
+
+    If a counter that a trigger keeps cannot get its old value, the write is rolled back and repeated with that counter
+    at its default (returned_rows.py).
+    """
+    stages = list(compared)
     before = await side_effects.row_statistics(live.session)
     async with live.session.connection.transaction():
         plans = await _write(live, compared, effects)
@@ -69,35 +86,24 @@ async def merge(live: LiveRows, stages: Sequence[StageTable], removing: Sequence
     if restarted:
         await returned_rows.restart_counters(live, restarted)
         plans = await _write(live, compared, effects)
-    await returned_rows.write_own_values(live, plans, effects, states)
+    await returned_rows.write_own_values(live, plans, effects)
     notes = [*(_restart_note(stage, rows) for stage, rows in restarted.items()), *log_notes(effects.logs)]
     has_triggers = any(each.table.triggers for each in stages)
-    replaced = []
     for stage, plan in reversed(plans.items()):
         if has_triggers:
-            replaced += await _correct(live, stage, plan, restarted.get(stage, {}))
+            if altered := await returned_rows.write_old_values(live, stage, plan, effects, restarted.get(stage, {})):
+                compared[stage].altered.update(altered)
+                return None
+            await side_effects.read_back(live, stage, plan)
         by_trigger = any(inserts_into(trigger, stage.table) for each in stages for trigger in each.table.triggers)
         found = RowOutcome.INSERTED_BACK if by_trigger and not stage.key_changed else RowOutcome.ALREADY_BACK
         plan.mark(list(await _as_before(live, stage, plan.to_insert)), found)
         plan.close()
-    notes += [f"triggers replace the old value of {'; of '.join(replaced)}"] if replaced else []
+        for row, columns in compared[stage].altered.items():
+            plan.outcomes[RowOutcome.REJECTED].add(row)
+            plan.obstacles[row] = RowObstacle(RowOutcome.REJECTED, f"a trigger changes {', '.join(sorted(columns))}")
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
     return MergeResult(plans, left, notes, unplanned if has_triggers else {})
-
-
-async def _correct(live: LiveRows, stage: StageTable, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
-    """Repair what triggers have changed in the written rows of one table, and describe what cannot be repaired.
-
-    Returned rows get their old values again, except in the ``restarted`` counters. An update that a trigger has
-    reverted counts as rejected. The result is empty, or has one text that names the columns in which triggers insist on
-    other values.
-    """
-    altered = await returned_rows.write_old_values(live, stage, plan, restarted)
-    altered |= await side_effects.read_back(live, stage, plan)
-    if not altered:
-        return []
-    columns, example = ", ".join(sorted(NO_COLUMNS.union(*altered.values()))), await live.name(stage, min(altered))
-    return [f"{columns} in {len(altered)} of the written rows, such as {example}"]
 
 
 async def _compare(live: LiveRows, stage: StageTable, *, remove: bool) -> _Comparison:
@@ -130,8 +136,10 @@ def _plan(stage: StageTable, compared: _Comparison, effects: TriggerEffects) -> 
     plan = TablePlan()
     plan.outcomes[RowOutcome.ERASED] = stage.erased
     plan.outcomes[RowOutcome.ALREADY_BACK] |= stage.back
-    plan.add_updated(stage.chosen(UPDATED), stage.changed, compared.states, effects.left[stage])
-    plan.add_deleted(stage.chosen(DELETED), compared.back)
+    plan.add_updated(
+        stage.chosen(UPDATED) - compared.altered.keys(), stage.changed, compared.states, effects.left[stage]
+    )
+    plan.add_deleted(stage.chosen(DELETED) - compared.altered.keys(), compared.back)
     if compared.unchanged is None or stage in effects.logs:
         plan.outcomes[RowOutcome.CREATED_KEPT] = stage.chosen(INSERTED)
     else:

@@ -142,7 +142,9 @@ def for_update(
 def _orphans(plans: Mapping[StageTable, TablePlan], stage: StageTable, rows: Sequence[int]) -> Iterator[Screen]:
     """Yield queries for the ``rows`` whose parent's key a stranger has (reused_keys.py), unless the parent is back."""
     for key, orphans in stage.orphans.items():
-        query = f"SELECT c.n FROM {stage.sql} c WHERE {among(orphans.intersection(rows), 'c')}"
+        values = {other: stage.cast(own, stage.before(own, "c")) for own, other in key.columns.items()}
+        query = f"""SELECT c.n FROM {stage.sql} c
+            WHERE {among(orphans.intersection(rows), "c")} AND {screening.has_row(key.parent, values)}"""
         if parent := dict(stage.parents).get(key):
             plan = plans[parent]
             whole = parent.paired & plan.written.keys() - plan.outcomes[RowOutcome.KEPT_NEWER] - plan.to_update.keys()

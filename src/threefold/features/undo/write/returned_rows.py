@@ -33,6 +33,7 @@ from threefold.features.undo.write import statements
 from threefold.features.undo.write.live_rows import LiveRows, deleted_relatives, old_values, references, related
 from threefold.features.undo.write.stage import StageTable, among
 from threefold.features.undo.write.triggers import TriggerEffects
+from threefold.features.undo.write.write_report import STAMP_NAME
 
 Cells = dict[StageTable, dict[int, Columns]]
 _DEFAULT: Final = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = $1 AND adnum = $2"
@@ -119,35 +120,59 @@ async def adopt_recreated(live: LiveRows, stage: StageTable, plans: Mapping[Stag
 
 
 async def write_old_values(
-    live: LiveRows, stage: StageTable, plan: TablePlan, restarted: Mapping[int, Columns]
+    live: LiveRows, stage: StageTable, plan: TablePlan, effects: TriggerEffects, restarted: Mapping[int, Columns]
 ) -> dict[int, Columns]:
-    """Give returned rows their old values again in the columns that triggers have changed since the insert.
+    """Give written rows their old values again in the columns that triggers have changed.
 
-    The ``restarted`` counters, and the columns that the application's rules fill, are skipped. Returns for each row the
-    columns in which triggers do not allow the old value.
+    Returns for each row the columns in which triggers insist on another value. Counters and stamps are not among them.
     """
-    differing = await _differing(live, stage, plan.outcomes[RowOutcome.INSERTED_BACK])
-    own = frozenset(stage.insert_values)
-    wanted = {row: rest for row, each in differing.items() if (rest := each - own - restarted.get(row, NO_COLUMNS))}
-    for columns, rows in by_columns(wanted).items():
+    counters = NO_COLUMNS.union(*(columns for (_, target), columns in effects.columns.items() if target is stage))
+    stamps, left = frozenset(filter(STAMP_NAME.search, stage.writable)), effects.left[stage]
+
+    async def altered() -> dict[Columns, list[int]]:
+        """Group the written rows by the columns in which a trigger has replaced the old value."""
+        returned = await _differing(live, stage, plan.outcomes[RowOutcome.INSERTED_BACK])
+        found = {row: names.difference(stage.insert_values, restarted.get(row, ())) for row, names in returned.items()}
+        for row, states in (await live.read(stage, plan.written, statements.column_states(stage))).items():
+            own = plan.written[row] | left.get(row, NO_COLUMNS) - with_state(
+                stage.changed, effects.states[stage][row], NEWER
+            )
+            found[row] = own & with_state(stage.changed, states, NEWER) - stamps - counters
+        return by_columns(found)
+
+    for columns, rows in (groups := await altered()).items():
         if accepted := [name for name in columns if await _accepts(live, stage, rows[0], name)]:
             await live.update(stage, rows, old_values(stage, accepted))
-            wanted |= dict.fromkeys(rows, columns.difference(accepted))
-    return {row: columns for row, columns in wanted.items() if columns}
+    insisted: dict[int, Columns] = {}
+    for columns, rows in (groups and await altered()).items():
+        for name in columns - stamps - counters:
+            if not await _is_stamp(live, stage, rows[0], name, is_left=name in left.get(rows[0], ())):
+                insisted |= {row: insisted.get(row, NO_COLUMNS) | {name} for row in rows}
+    return insisted
 
 
-async def write_own_values(
-    live: LiveRows,
-    plans: Mapping[StageTable, TablePlan],
-    effects: TriggerEffects,
-    states: Mapping[StageTable, Mapping[int, str]],
-) -> None:
+async def _is_stamp(live: LiveRows, stage: StageTable, row: int, column: str, *, is_left: bool) -> bool:
+    """Try whether a trigger sets a column on each update, whatever is written to it, as with a version number.
+
+    A hash of the written value is no stamp. With a salt it looks random, so a random text does not count either.
+    """
+    present, results = stage.live(column), []
+    for value in (stage.before(column), present, present):
+        async with live.trial():
+            await live.attempt(live.update(stage, [row], {column: value}))
+            results.append(await live.read(stage, [row], present))
+    from_old, from_present, again = results
+    is_random = from_present != again and stage.table.columns[column].category not in "SU"
+    return is_random or (from_old == from_present and (is_left or again != await live.read(stage, [row], present)))
+
+
+async def write_own_values(live: LiveRows, plans: Mapping[StageTable, TablePlan], effects: TriggerEffects) -> None:
     """Give children their own old values where a trigger has copied the parent's old value over them.
 
-    For example, a trigger copies an order's status to its lines, but the lines had different ones before. ``states``
-    has the columns' states from before the write, and only a column that then had its AFTER value is written. Time
-    stamps are skipped.
+    For example, a trigger copies an order's status to its lines, but the lines had different ones before. Only a column
+    that had its AFTER value before the write is written. Time stamps are skipped.
     """
+    states = effects.states
     for (source, target), columns in effects.columns.items():
         if source is target or all(child is not target for _, child in source.children):
             continue

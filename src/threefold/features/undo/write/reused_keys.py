@@ -18,7 +18,7 @@ from threefold.features.undo.write.live_rows import LiveRows, references
 from threefold.features.undo.write.stage import StageTable, among
 
 Lineage = Mapping[StageTable, Mapping[int, int]]  # the stages of past rows, with each row's number by its address
-Taken = dict[StageTable, set[int]]  # past rows whose value in the stage's ``key`` another row has
+Taken = dict[StageTable, set[int]]  # past rows whose value in the stage's ``key`` another row has, or none
 
 
 async def find_strangers(live: LiveRows, stages: Sequence[StageTable], lineage: Lineage, log: LaterLog) -> None:
@@ -53,17 +53,18 @@ async def _other_rows(live: LiveRows, lineage: Lineage, log: LaterLog) -> tuple[
     The log is read only if some values differ. The lock keeps the live rows from losing their keys meanwhile.
     """
     holders = []
+    differing: Taken = defaultdict(set)
     for past, numbers in lineage.items():
         keys = {frozenset(key.columns.values()) for key in past.table.referrers} | {frozenset(past.key)}
         facts = f"pg_relation_filenode(t.tableoid), t.ctid, {statements.equals(past, past.writable, past.before)}"
         lock = "KEY SHARE" if "UPDATE" in past.table.privileges else ""
         for keyed in [replace(past, key=tuple(columns)) for columns in keys if columns and past.has(columns)]:
             found = await live.read(keyed, numbers.values(), f"concat_ws(' ', {facts})", lock)
+            differing[keyed] = set(numbers.values()) - found.keys()  # a stranger may still take their keys
             for then, row in numbers.items():
                 if row in found:
                     file, tid, equal = found[row].split()
                     holders.append((keyed, row, (then, address(int(file), parse_tid(tid.encode()))), equal == "t"))
-    differing: Taken = defaultdict(set)
     alike: Taken = defaultdict(set)
     if not all(equal for *_, equal in holders):
         await live.session.configure({"idle_in_transaction_session_timeout": "0"}, local=True)

@@ -26,7 +26,7 @@ def for_insert(stage: StageTable, batch: Batch) -> Iterator[Screen]:
     rows = f"SELECT s.n FROM {stage.sql} s WHERE {among(batch[stage])}"
     for unique in stage.table.uniques:
         if stage.has(unique.columns):
-            yield f"{rows} AND {_exists(stage.table, {c: value(c) for c in unique.columns})}", _taken(unique)
+            yield f"{rows} AND {has_row(stage.table, {c: value(c) for c in unique.columns})}", _taken(unique)
     returning = {key: parent for key, parent in stage.parents if batch.get(parent)}
     for key in filter(_can_check, stage.table.references):
         if stage.has(key.columns):
@@ -50,7 +50,7 @@ def for_update(columns: Columns, stage: StageTable, batch: Batch) -> Iterator[Sc
     for unique in stage.table.uniques:
         if not columns.isdisjoint(unique.columns):
             other = "(o.tableoid <> t.tableoid OR o.ctid <> t.ctid)"
-            yield f"{rows} AND {_exists(stage.table, {c: value(c) for c in unique.columns}, other)}", _taken(unique)
+            yield f"{rows} AND {has_row(stage.table, {c: value(c) for c in unique.columns}, other)}", _taken(unique)
     for key in filter(_can_check, stage.table.references):
         own_key_changes = key.parent is stage.table and not columns.isdisjoint(key.columns.values())
         if not columns.isdisjoint(key.columns) and not own_key_changes:
@@ -93,7 +93,7 @@ def _referenced(stage: StageTable, batch: Batch, key: ForeignKey, condition: str
     return query, RowObstacle(RowOutcome.KEPT_NEWER, reason, frozenset(key.columns.values()))
 
 
-def _exists(table: UserTable, values: Mapping[str, str], condition: str = "true") -> str:
+def has_row(table: UserTable, values: Mapping[str, str], condition: str = "true") -> str:
     """Return the SQL condition that ``table`` has a live row ``o`` with these column ``values`` and ``condition``."""
     same = " AND ".join(table.columns[name].equals(value, "o") for name, value in values.items())
     return f"EXISTS (SELECT FROM {table.only} o WHERE {same} AND {condition})"
@@ -107,7 +107,7 @@ def _can_check(key: ForeignKey) -> bool:
 def _lacks_parent(key: ForeignKey, value: Callable[[str], str]) -> str:
     """Return the SQL condition that a reference with these values has no NULL, and matches no live parent."""
     given = " AND ".join(f"{value(name)} IS NOT NULL" for name in key.columns)
-    return f"{given} AND NOT {_exists(key.parent, {other: value(own) for own, other in key.columns.items()})}"
+    return f"{given} AND NOT {has_row(key.parent, {other: value(own) for own, other in key.columns.items()})}"
 
 
 def _taken(unique: Unique) -> RowObstacle:

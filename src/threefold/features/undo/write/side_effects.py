@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from typing import Final
 
-from threefold.features.undo.merge import AS_AFTER, NEWER, NO_COLUMNS, Columns, RowObstacle, TablePlan, with_state
+from threefold.features.undo.merge import AS_AFTER, NO_COLUMNS, RowObstacle, TablePlan, with_state
 from threefold.features.undo.records_results import RowOutcome
 from threefold.features.undo.tables import UserTable
 from threefold.features.undo.undo_session import UndoSession
@@ -66,19 +66,14 @@ def unplanned_notes(tables: Iterable[UserTable], unplanned: Mapping[int, Sequenc
     return [f"triggers or cascades also {writes}"] if writes else []
 
 
-async def read_back(live: LiveRows, stage: StageTable, plan: TablePlan) -> dict[int, Columns]:
+async def read_back(live: LiveRows, stage: StageTable, plan: TablePlan) -> None:
     """Check that the updated rows really have their old values, and correct ``plan`` where a trigger prevented it.
 
-    An update that a trigger has reverted counts as rejected. Returns for each row the columns to which a trigger has
-    given a third value.
+    An update that a trigger has reverted counts as rejected.
     """
-    altered = {}
     for row, states in (await live.read(stage, plan.written, statements.column_states(stage))).items():
-        if third := plan.written[row] & with_state(stage.changed, states, NEWER):
-            altered[row] = third
         if kept := plan.written[row] & with_state(stage.changed, states, AS_AFTER):
             plan.to_update[row] = plan.to_update.get(row, NO_COLUMNS) | kept
             plan.obstacles[row] = _KEPT
             if rest := plan.written.pop(row) - kept:
                 plan.written[row] = rest
-    return altered

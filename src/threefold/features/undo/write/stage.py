@@ -39,7 +39,7 @@ class StageTable:
         default_factory=dict
     )  # by column: rows with the same value, but a new parent
     paired: set[int] = field(default_factory=set)  # updated by a delete and an insert
-    replaced: set[int] = field(default_factory=set)  # another row has their key now (reused_keys.py)
+    replaced: set[int] = field(default_factory=set)  # another row has their key now, or none (reused_keys.py)
     orphans: dict[ForeignKey, set[int]] = field(default_factory=dict, repr=False)  # the same for their former parent
     search_path: str = ""  # for its triggers, where it differs between the tables
     insert_values: dict[str, str] = field(default_factory=dict)

@@ -28,12 +28,13 @@ from threefold.features.undo.write.live_rows import LiveRows
 from threefold.features.undo.write.side_effects import unplanned_notes
 from threefold.features.undo.write.stage import StageTable, among
 from threefold.features.undo.write.write_preparation import PreparedStages, WriteScope, prepare
-from threefold.features.undo.write.write_report import application_notes, left_out, table_report
+from threefold.features.undo.write.write_report import application_notes, left_out, preview_code, table_report
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.output.sql_text import literal
 
 # The write is repeated after a deadlock, or when a row has moved to another partition during the wait for its lock.
 _ATTEMPTS: Final = 6
+_NOT_SHOWN: Final = "nothing was changed, because the rows have edits that no preview has shown; this is a new preview"
 # The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'
 # owner or for the database; then the tables' schemas; then the default; then those of other roles that write
 # the tables. The schemas of extensions come last, for the operators of their types.
@@ -91,8 +92,15 @@ class WriteOrder:
     transaction: int | None
     at: datetime
     notes: Sequence[str] = ()
+    confirm: str | None = None  # the code of a restore's preview
     rows: int | None = None  # the number of examples for each outcome
     files: GoneFiles | None = None
+
+    def allows(self, code: str | None, merged: MergeResult) -> bool:
+        """Tell whether a write is what its preview has shown. One that overwrites no edit needs no preview."""
+        if self.confirm is None:
+            return not (self.scope.restore and any(plan.written for plan in merged.plans.values()))
+        return code == self.confirm
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +123,7 @@ class WriteTransaction:
             attempts -= 1
             try:
                 report, returned = await self._write(order)
+                order = replace(order, apply=report.applied)
                 report = await self._with_files(order, report, returned)
                 return await self._commit(order, report) if order.apply and report.rows_written else report
             except psycopg.Error as error:
@@ -137,7 +146,10 @@ class WriteTransaction:
         returned = await references_before(session, order.files.sets if order.files else ())
         prepared = await prepare(live, order.scope, self.rules)
         merged = await merge(live, prepared.stages, prepared.removing)
-        report = await self._report(live, order, prepared, merged)
+        code = await preview_code(live, merged.plans) if order.scope.restore else None
+        if order.apply and not order.allows(code, merged):
+            order = replace(order, apply=False, notes=[_NOT_SHOWN, *order.notes])
+        report = replace(await self._report(live, order, prepared, merged), code=code)
         if report.rows_written:
             await self.rules.finish(session, order.action, order.author, report.rows_written)
             for each in returned:

@@ -50,6 +50,7 @@ class TriggerEffects:
     when a change is taken back. Their created rows are kept.
     """
 
+    states: Mapping[StageTable, Mapping[int, str]]  # of the updated rows' columns, before the write
     left: dict[StageTable, dict[int, Columns]] = field(default_factory=lambda: defaultdict(dict))
     columns: dict[tuple[StageTable, StageTable], Columns] = field(default_factory=dict)
     logs: set[StageTable] = field(default_factory=set)
@@ -97,7 +98,7 @@ class TriggerTrial:
             if rows and not (stage.parents or stage.all_rows - stage.rows[INSERTED])
         ]
         self._findings: list[_Finding] = []
-        self._effects = TriggerEffects()
+        self._effects = TriggerEffects(states)
 
     async def run(self) -> TriggerEffects:
         """Try inserts, updates and deletes in each table with triggers, roll back, and return what triggers did."""

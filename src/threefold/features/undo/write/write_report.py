@@ -13,7 +13,16 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from threefold.features.undo.merge import AS_AFTER, DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
+from threefold.features.undo.merge import (
+    AS_AFTER,
+    DELETED,
+    INSERTED,
+    NO_COLUMNS,
+    UPDATED,
+    Columns,
+    TablePlan,
+    by_columns,
+)
 from threefold.features.undo.names import key_text
 from threefold.features.undo.records_results import (
     WRITES,
@@ -50,7 +59,7 @@ _SKIP: Final = f"""
 _CHANGES: Final = {DELETED: "deleted", UPDATED: "updated", INSERTED: "inserted"}
 _LEFT_OUT_EXAMPLES: Final = 20
 
-_STAMP_NAME: Final = re.compile(r"updat|modif|chang|edit(ed|_)|write_?date|stamp|version|revision", re.IGNORECASE)
+STAMP_NAME: Final = re.compile(r"updat|modif|(?<!ex)chang|edit(ed|_)|write_?date|stamp|version|revision", re.IGNORECASE)
 _AUTHOR_NAME: Final = re.compile(r"(by|user|uid|_id)$", re.IGNORECASE)
 _NAMED_COLUMNS: Final = 3
 
@@ -72,6 +81,18 @@ async def table_report(
             examples += [_example(stage, plan, each, outcome, left) for each in found]
     counts = {str(outcome): len(rows) for outcome, rows in plan.outcomes.items()}
     return TableReport(stage.table.name, left_to_triggers=tuple(sorted(left)), examples=tuple(examples), **counts)
+
+
+async def preview_code(live: LiveRows, plans: Mapping[StageTable, TablePlan]) -> str:
+    """Return a short hash of the rows that a restore has written, and of the values that it has overwritten."""
+    total = 0
+    for stage, plan in plans.items():
+        returned = (NO_COLUMNS, plan.outcomes[RowOutcome.INSERTED_BACK])
+        for columns, rows in (returned, *by_columns(plan.written).items()):
+            texts = statements.text_array([*map(stage.before, stage.places), *map(stage.after, sorted(columns))])
+            query = f"SELECT sum(hashtextextended({texts}::text, 0)) FROM {stage.sql} s WHERE {among(rows)}"
+            total += int(await live.session.value(query) or 0)
+    return f"{total % 2**40:010x}"
 
 
 def _example(
@@ -225,7 +246,7 @@ def _stamps(stage: StageTable) -> list[str]:
     return [
         name
         for name in stage.writable
-        if stage.table.columns[name].category in "DN" and _STAMP_NAME.search(name)
+        if stage.table.columns[name].category in "DN" and STAMP_NAME.search(name)
         if not (_AUTHOR_NAME.search(name) or name.lower() in triggers)
     ]
 
