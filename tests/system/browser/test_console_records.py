@@ -111,7 +111,7 @@ async def test_a_mass_change_is_taken_back_from_the_overview(shop: Site, running
     await user.press("Preview the undo")
     await user.sees_heading("1,200 rows will change")
     await expect(page.get_by_label("Summary")).to_contain_text(
-        f"records undo {transaction} --database=postgres --apply"
+        re.compile(rf"records undo {transaction} --at \S+ --database=postgres --apply")
     )
     await expect(page.get_by_label("Summary")).to_contain_text("About as long as the preview")
     await _check(user, "records-preview")
