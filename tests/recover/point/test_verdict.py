@@ -21,7 +21,7 @@ from threefold.recover.files.recovered_rows import CheckedRows
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.point_doubts import single_store_note
 from threefold.recover.point.protected_server import LeaderReport
-from threefold.recover.point.verdict import Loss, Verdict, verdict_of
+from threefold.recover.point.verdict import LossKind, Verdict, verdict_of
 from threefold.recover.wal.stop_point import StopPoint
 from threefold.storage.quorum.degraded import PERIODS, Declaration
 
@@ -79,7 +79,7 @@ def test_a_chosen_moment_is_no_loss() -> None:
 
 def test_the_result_warns_of_rows_without_their_files() -> None:
     found = _verdict(WAITS, FilesDoubt("files may be missing"), target=Time(IDLE))
-    assert found == Verdict("2027-01-02 12:00:00 UTC", "files may be missing.", Loss.POSSIBLE)
+    assert found == Verdict("2027-01-02 12:00:00 UTC", "files may be missing.", LossKind.POSSIBLE)
 
 
 def test_a_copy_is_silent_only_if_all_commits_waited() -> None:
@@ -104,24 +104,24 @@ def _rows(cause: LackCause) -> dict[str, CheckedRows]:
 @pytest.mark.parametrize(
     ("found", "kind"),
     [
-        ({}, Loss.NONE),
-        (_rows(LackCause.NEVER_RETURNED), Loss.NONE),
-        ({"notes": ["the owners have new numbers"]}, Loss.NONE),
-        ({"follows": True}, Loss.NOT_RULED_OUT),
-        ({"added_later": True, "incomplete": "protected only later"}, Loss.NOT_RULED_OUT),
-        ({"doubts": Doubts(["the agent had stopped"])}, Loss.NOT_RULED_OUT),
-        ({"notes": [FilesDoubt("a file may be cut")]}, Loss.POSSIBLE),
-        ({"unstored": [Mock()]}, Loss.POSSIBLE),
-        (_rows(LackCause.UNKNOWN), Loss.POSSIBLE),
-        (_rows(LackCause.UNPROTECTED), Loss.CERTAIN),
-        ({"incomplete": "versions have expired"}, Loss.CERTAIN),
-        ({"error": Damaged("lost"), "follows": True}, Loss.CERTAIN),
+        ({}, LossKind.NONE),
+        (_rows(LackCause.NEVER_RETURNED), LossKind.NONE),
+        ({"notes": ["the owners have new numbers"]}, LossKind.NONE),
+        ({"follows": True}, LossKind.NOT_RULED_OUT),
+        ({"added_later": True, "incomplete": "protected only later"}, LossKind.NOT_RULED_OUT),
+        ({"doubts": Doubts(["the agent had stopped"])}, LossKind.NOT_RULED_OUT),
+        ({"notes": [FilesDoubt("a file may be cut")]}, LossKind.POSSIBLE),
+        ({"unstored": [Mock()]}, LossKind.POSSIBLE),
+        (_rows(LackCause.UNKNOWN), LossKind.POSSIBLE),
+        (_rows(LackCause.UNPROTECTED), LossKind.CERTAIN),
+        ({"incomplete": "versions have expired"}, LossKind.CERTAIN),
+        ({"error": Damaged("lost"), "follows": True}, LossKind.CERTAIN),
     ],
 )
-def test_no_loss_is_said_only_if_the_files_are_whole(found: dict[str, Any], kind: Loss) -> None:
+def test_no_loss_is_said_only_if_the_files_are_whole(found: dict[str, Any], kind: LossKind) -> None:
     verdict = _verdict(WAITS).knowing(losses_of(RecoveredSet("docs", **found)))
     assert verdict.kind is kind
-    assert ("none is lost" in verdict.loss) == (kind is Loss.NONE)
+    assert ("none is lost" in verdict.loss) == (kind is LossKind.NONE)
 
 
 def test_a_known_loss_stays_and_ends_the_command_with_an_error() -> None:

@@ -29,7 +29,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.postgres.server.process import Server
 from threefold.recover.machine.lacks import LACKS
 from threefold.recover.plan.targets import Latest
-from threefold.recover.point.verdict import Loss
+from threefold.recover.point.verdict import LossKind
 from threefold.recover.recovery import recover
 from threefold.recover.request import RecoveryRequest, RecoveryResult
 from threefold.storage.files.choice import Moment
@@ -132,7 +132,7 @@ class Steps:
             needs = await new_machine.inspect_needs(copy, rules, prepared.record, disabled)  # before amcheck
         with self._step("recovery-point"):
             start = replace(prepared.start, doubt=_MANAGED) if self._setup.promote_source else prepared.start
-            if recovered.verdict.kind is Loss.CERTAIN:
+            if recovered.verdict.kind is LossKind.CERTAIN:
                 raise ThreefoldError(recovered.verdict.loss.removesuffix("."), hint="see `threefold status`")
             if recovered.verdict.is_warning and not start.doubt:
                 start = replace(start, doubt=recovered.verdict.loss.removesuffix("."))

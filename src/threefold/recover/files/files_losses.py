@@ -1,4 +1,4 @@
-"""Lists what the recovered files lack, as notes for the recovery's verdict (point/verdict.py). Pure."""
+"""Lists what the recovered files lack, as notes for the recovery's verdict (point/verdict.py)."""
 
 from __future__ import annotations
 

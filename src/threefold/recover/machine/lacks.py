@@ -57,7 +57,7 @@ class LackEffect(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Lack:
+class MachineLack:
     """Something that the server needs and this machine lacks, with the command that installs it.
 
     ``what`` continues the words "this machine lacks". ``subject`` replaces a long one in the id of a finding.
@@ -73,50 +73,50 @@ class Lack:
         return f"{LACKS} {self.what}; to install it: {self.command}"
 
 
-def lacks(record: ServerRecord, offer: Offer) -> list[Lack]:
+def lacks(record: ServerRecord, offer: Offer) -> list[MachineLack]:
     """List everything that the server needs and the machine lacks, the gravest first."""
     rules = (_locales, _options_in_use, _build, _modules, _unrecorded_build, _release)
     return [lack for rule in rules for lack in rule(record, offer)]
 
 
-def _locales(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _locales(record: ServerRecord, offer: Offer) -> Iterator[MachineLack]:
     """Yield a lack for each locale that a database uses, and that is not installed on this machine."""
     for name, encoding in locales_in_use(record).items():
         if name in offer.missing_locales:
             users = [each for each in record.databases if name in locales_in_use(replace(record, databases=(each,)))]
             command = needs.for_locale(name, encoding, offer.installer)
-            yield Lack(f"the locale {name}{_used_by(users)}", command, LackEffect.UNUSABLE)
+            yield MachineLack(f"the locale {name}{_used_by(users)}", command, LackEffect.UNUSABLE)
 
 
-def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _options_in_use(record: ServerRecord, offer: Offer) -> Iterator[MachineLack]:
     """Yield a lack for ICU and for lz4, if a database uses it and this PostgreSQL was built without it."""
     programs = needs.for_complete_build(offer.major, offer.installer)
     with_icu = [each for each in record.databases if any(used.provider == "i" for used in each.collations)]
     if with_icu and "ICU" in offer.missing_options:
-        yield Lack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, LackEffect.UNUSABLE)
+        yield MachineLack(f"a PostgreSQL with ICU{_used_by(with_icu)}", programs, LackEffect.UNUSABLE)
     with_lz4 = [each for each in record.databases if each.lz4]
     if with_lz4 and "lz4" in offer.missing_options:
-        yield Lack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, LackEffect.PARTLY_WORKS)
+        yield MachineLack(f"a PostgreSQL with lz4{_used_by(with_lz4)}", programs, LackEffect.PARTLY_WORKS)
 
 
-def _build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _build(record: ServerRecord, offer: Offer) -> Iterator[MachineLack]:
     """Yield one lack for the optional parts that the old server's PostgreSQL had, and this one was built without."""
     if missing := [name for name in record.build or () if name in offer.missing_options]:
         at_risk = together([BUILD_OPTIONS[name] for name in missing])
         what = f"a PostgreSQL built with {together(missing)}, as the primary's was: {at_risk} can fail"
-        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.MAY_FAIL, "build")
+        yield MachineLack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.MAY_FAIL, "build")
 
 
-def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _unrecorded_build(record: ServerRecord, offer: Offer) -> Iterator[MachineLack]:
     """Yield a lack of lz4, which is only named, if an earlier release has recorded signs of a distribution's build."""
     had_icu = bool(record.installation and record.installation.icu)
     has_signs = had_icu or record.value("default_toast_compression") == "lz4"
     if record.build is None and has_signs and "lz4" in offer.missing_options:
         what = f"a PostgreSQL built with lz4, as the primary's probably was: {BUILD_OPTIONS['lz4']} can fail"
-        yield Lack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.WORKS)
+        yield MachineLack(what, needs.for_complete_build(offer.major, offer.installer), LackEffect.WORKS)
 
 
-def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _modules(record: ServerRecord, offer: Offer) -> Iterator[MachineLack]:
     """Yield a lack for each extension and library that the server uses, and that is not installed on this machine.
 
     Only an extension that worked on the old server, and certainly does not here, keeps the database closed. The catalog
@@ -124,12 +124,12 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
     an extension that this check does not.
     """
 
-    def lack(kind: str, name: str, users: str, effect: LackEffect) -> Lack:
+    def lack(kind: str, name: str, users: str, effect: LackEffect) -> MachineLack:
         """Describe a missing extension or library, with its ``users`` and the command that installs it."""
         command = needs.for_module(needs.module_name(name), offer.major, offer.installer)
         if name.startswith("/"):  # the user's own file, which no package has
             command = f"copy {name} to this machine"
-        return Lack(f"the {kind} {name}{users}", command, effect)
+        return MachineLack(f"the {kind} {name}{users}", command, effect)
 
     has_own_path = any(map(record.value, _SEARCH_PATHS))
     missing = set() if offer.extensions is None else extensions_in_use(record) - offer.extensions
@@ -147,12 +147,12 @@ def _modules(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
             yield lack("library", name, ", which the old server preloaded", LackEffect.WORKS)
 
 
-def _release(record: ServerRecord, offer: Offer) -> Iterator[Lack]:
+def _release(record: ServerRecord, offer: Offer) -> Iterator[MachineLack]:
     """Yield a lack, which is only named, if this machine has an older release of PostgreSQL than the old server."""
     old = record.installation.version if record.installation else ""
     if old and _numbers(offer.version) < _numbers(old):
         what = f"the corrections of the old server's PostgreSQL {old}, because it has the older release {offer.version}"
-        yield Lack(what, needs.for_programs(offer.major, offer.installer), LackEffect.WORKS)
+        yield MachineLack(what, needs.for_programs(offer.major, offer.installer), LackEffect.WORKS)
 
 
 def _numbers(version: str) -> tuple[int, ...]:

@@ -32,8 +32,8 @@ from threefold.postgres.server.single_user import SingleUser
 from threefold.postgres.server.temporary_folder import folder_for_server
 from threefold.protect.snapshot.database_needs import UNKNOWN_ORDER
 from threefold.recover.machine.lacks import (
-    Lack,
     LackEffect,
+    MachineLack,
     database_names,
     has_other_processor,
     lacks,
@@ -98,7 +98,7 @@ async def _measure(single: SingleUser, definition: Collation, name: str) -> Coll
 class MachineLacks(BadInput, kind="BadInput"):
     """The database needs something that this machine lacks."""
 
-    def __init__(self, found: Collection[Lack], way_out: str = "") -> None:
+    def __init__(self, found: Collection[MachineLack], way_out: str = "") -> None:
         """Name everything in ``found`` that this machine lacks, with the commands that install it as the hint.
 
         ``way_out`` is added to the hint, to say how to go on without installing.
@@ -181,7 +181,7 @@ class MachineCheck:
             return {LackEffect.WORKS, LackEffect.MAY_FAIL, LackEffect.PARTLY_WORKS}
         return {LackEffect.WORKS, LackEffect.MAY_FAIL} if self.is_copy else {LackEffect.WORKS}
 
-    async def lacks(self, record: ServerRecord) -> list[Lack]:
+    async def lacks(self, record: ServerRecord) -> list[MachineLack]:
         """List the locales, extensions, libraries and features that the record needs, and this machine lacks.
 
         Raises BadInput if this machine's PostgreSQL cannot replay the log.

@@ -23,7 +23,7 @@ from threefold.recover.point.protected_server import LeaderReport
 from threefold.recover.wal.stop_point import StopPoint
 
 
-class Loss(StrEnum):
+class LossKind(StrEnum):
     """What a recovery knows about a loss. The values appear in JSON."""
 
     NONE = "none"  # the stores show none
@@ -38,30 +38,30 @@ class Verdict:
 
     as_of: str = ""
     loss: str = ""
-    kind: Loss = Loss.NOT_RULED_OUT
+    kind: LossKind = LossKind.NOT_RULED_OUT
 
     @property
     def is_warning(self) -> bool:
         """Tell whether something points to a loss."""
-        return self.kind in {Loss.POSSIBLE, Loss.CERTAIN}
+        return self.kind in {LossKind.POSSIBLE, LossKind.CERTAIN}
 
     def knowing(self, notes: Iterable[str]) -> Verdict:
         """Return the verdict that also takes these notes into account. A note can only make it worse."""
         distinct = list(dict.fromkeys(notes))
         if signs := [note for note in distinct if isinstance(note, Lack | FilesDoubt | Doubt)]:
-            is_certain = self.kind is Loss.CERTAIN or any(isinstance(note, Lack) for note in signs)
+            is_certain = self.kind is LossKind.CERTAIN or any(isinstance(note, Lack) for note in signs)
             earlier = [self.loss.removesuffix(".")] if self.is_warning else []
             text = ". Also, ".join([*earlier, *signs])
-            return Verdict(self.as_of, f"{text}.", Loss.CERTAIN if is_certain else Loss.POSSIBLE)
+            return Verdict(self.as_of, f"{text}.", LossKind.CERTAIN if is_certain else LossKind.POSSIBLE)
         omissions = [note for note in distinct if isinstance(note, Omission)]
         if self.is_warning or not omissions:
             return self
-        of_saves = _if_worked_on(self.as_of) if self.kind is Loss.NONE else self.loss
+        of_saves = _if_worked_on(self.as_of) if self.kind is LossKind.NONE else self.loss
         return Verdict(self.as_of, f"{of_saves} Note that {', and that '.join(omissions)}.".lstrip())
 
     def raise_known_loss(self) -> None:
         """Raise KnownLoss if saved data is missing. Call this after the result is printed."""
-        if self.kind is Loss.CERTAIN:
+        if self.kind is LossKind.CERTAIN:
             raise KnownLoss(
                 "the database is recovered, but saved data is missing",
                 hint="the result names it; everything else can be used",
@@ -76,8 +76,8 @@ class Verdict:
         """Return the verdict that a folder's marker has kept."""
         if saved is None:
             return cls(loss="`threefold list` shows whether the stores can lack the last saves.")
-        without_kind = Loss.POSSIBLE if saved.get("is_warning") else Loss.NOT_RULED_OUT
-        return cls(saved.get("as_of", ""), saved.get("loss", ""), Loss(saved.get("kind", without_kind)))
+        without_kind = LossKind.POSSIBLE if saved.get("is_warning") else LossKind.NOT_RULED_OUT
+        return cls(saved.get("as_of", ""), saved.get("loss", ""), LossKind(saved.get("kind", without_kind)))
 
 
 def verdict_of(
@@ -106,7 +106,7 @@ def verdict_of(
     others = [note for note in notes if not isinstance(note, Doubt)]
     if reasons:
         warning = f"saves after {_shown(last)} may be missing: {'; '.join(reasons)}."
-        return Verdict(_shown(last), warning, Loss.POSSIBLE).knowing(others)
+        return Verdict(_shown(last), warning, LossKind.POSSIBLE).knowing(others)
     return _without_sign(plan, last, report, has_limit=has_limit, is_copy=is_copy).knowing(others)
 
 
@@ -123,7 +123,7 @@ def _without_sign(
     moment = _shown(last)
     if plan.history:
         return Verdict(moment, f"The saves that only another history has are left out. {_if_worked_on(moment)}")
-    kind = Loss.NOT_RULED_OUT if is_copy else Loss.NONE
+    kind = LossKind.NOT_RULED_OUT if is_copy else LossKind.NONE
     return Verdict(moment, _without_known_loss(report, moment, has_limit=has_limit, is_copy=is_copy), kind)
 
 
