@@ -21,7 +21,7 @@ from tests.support.storage.sftp_servers import SftpServer, openssh
 STATE = """
 SELECT 'setting ' || name, setting FROM pg_file_settings
 UNION SELECT 'role ' || rolname, pg_authid::text FROM pg_authid
-UNION SELECT 'settings of a role or database', s::text FROM pg_db_role_setting s
+UNION SELECT 'settings of ' || setrole::regrole, s::text FROM pg_db_role_setting s
 UNION SELECT 'database ' || datname, '' FROM pg_database
 UNION SELECT 'schema ' || nspname, '' FROM pg_namespace
 UNION SELECT 'relation ' || relname, '' FROM pg_class
@@ -67,6 +67,7 @@ async def test_the_readme_protects_and_recovers_an_application(rented: list[Sftp
         up = await guide.start(UP)
         assert ": protected" in up.output
         stated = ["role threefold", "setting max_slot_wal_keep_size", "setting synchronous_standby_names"]
+        stated.append("settings of threefold")
         check_invariant((found := await changed()) == stated, f"up --admin has changed {found}")
         offer = shell.home / "srv/uploads/offer.txt"
         offer.write_text("accepted")
