@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from base64 import b64encode
 from pathlib import Path
 
 import pytest
+import zstandard
 
 from tests.support.command_line import last_line, threefold
 from threefold.cli.main import _GROUPS, _VERBS, commands_of
@@ -55,7 +57,9 @@ def test_the_refusal_has_the_steps(tmp_path: Path, command: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "reason"), [("a = " + "[" * 5000, "nested brackets"), ("", "larger than 1 MiB")], ids=range(2)
+    ("text", "reason"),
+    [("a = " + "[" * 5000, "nested brackets"), ("", "larger than 1 MiB"), ("a." * 400_000 + "a = 1", "too many dots")],
+    ids=range(3),
 )
 def test_another_file_is_refused_without_reading_all_of_it(tmp_path: Path, text: str, reason: str) -> None:
     with (tmp_path / "crm.dump").open("w") as file:
@@ -65,6 +69,16 @@ def test_another_file_is_refused_without_reading_all_of_it(tmp_path: Path, text:
     done = threefold("status", "--config", "crm.dump", "--json", cwd=tmp_path)
 
     assert reason in last_line(done)["error"]
+
+
+def test_a_recovery_file_of_nested_brackets_is_damaged(tmp_path: Path) -> None:
+    body = b64encode(zstandard.compress(b"[" * 900_000)).decode()
+    text = f"-----BEGIN THREEFOLD RECOVERY FILE-----\n{body}\n-----END THREEFOLD RECOVERY FILE-----\n"
+    (tmp_path / "crm.recovery").write_text(text)
+
+    done = threefold("recover", "crm.recovery", "--dry-run", "--json", cwd=tmp_path)
+
+    assert last_line(done)["error"] == "crm.recovery is damaged"
 
 
 def test_a_folder_without_a_time_refuses_too_and_names_a_store_that_has_joined_later(tmp_path: Path) -> None:

@@ -24,7 +24,7 @@ _SECTIONS: Final = {
 
 def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, str]:
     """Return a keyed digest of each part that this role uses, under the name by which a message calls the part."""
-    keys = {MASTER_KEY: keys_fingerprint(keyring)}
+    keys = {MASTER_KEY: _digest(f"{keyring.key_id} {keyring.newest}", keyring)}
     if role not in _SECTIONS:
         return keys
     used = {f"[{name}]": repr(getattr(settings, name)) for name in _SECTIONS[role]}
@@ -36,11 +36,6 @@ def fingerprints(role: str, settings: Settings, keyring: Keyring) -> dict[str, s
     used["[system]"] = repr(settings.system.model_copy(update={"accept": ()}))
     used[FOLDER] = str(settings.folder)
     return keys | {name: _digest(text, keyring) for name, text in used.items()}
-
-
-def keys_fingerprint(keyring: Keyring) -> str:
-    """Return the digest of the master key in force and the newest one."""
-    return _digest(f"{keyring.key_id} {keyring.newest}", keyring)
 
 
 def _digest(text: str, keyring: Keyring) -> str:

@@ -22,6 +22,9 @@ async def test_agent_reloads_valid_settings_and_ignores_invalid_ones() -> None:
         await agent.wait_for_output("the previous ones stay in use")
         config.write_text(valid.replace('name = "', 'name = "another-', 1))
         await agent.wait_for_output("a running agent cannot change")
+        config.write_text(valid.replace("env:S2_SECRET", "env:S1_SECRET"))  # a key that the store refuses
+        await until(lambda: agent.output.count("the previous ones stay in use") >= 3, "the refusal of the key")
+        assert "settings reloaded" not in agent.output
         config.write_text(valid)
         await agent.wait_for_output("settings reloaded")
         status = await sites.ready(AWAY, process=agent)

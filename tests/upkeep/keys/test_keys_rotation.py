@@ -175,7 +175,7 @@ async def test_new_passphrase_and_new_shares() -> None:
         refused = await run_keys(env, "export", "--to", env.home / "k", code=2, **_without_key_file(env, PASSPHRASE))
         assert "does not open the master key" in refused["error"]
         await run_keys(env, "export", "--to", env.home / "k", **_without_key_file(env, "a quite new passphrase"))
-        assert keyfile.decode((env.home / "k").read_bytes()).ids == Keyring(MASTER).ids
+        assert keyfile.decode((env.home / "k").read_bytes()).ids == opened.ids
         again = await run_keys(
             env, "export", "--to", env.home / "k", code=3, **_without_key_file(env, "a quite new passphrase")
         )

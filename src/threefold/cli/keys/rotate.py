@@ -22,7 +22,7 @@ from threefold.cli.shared.common import ask_opener, ask_passphrase, ask_shares, 
 from threefold.cli.shared.keep_safe import renew_sheet_and_file
 from threefold.host.init.create import check_passphrase, new_passphrase
 from threefold.host.init.dialogue import Dialogue
-from threefold.host.init.store_key_change import StoreKeyChange, has_begun, stores_with_keys
+from threefold.host.init.store_key_change import StoreKeyChange, change_folder, stores_with_keys
 from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase, WrongOpener
@@ -36,7 +36,7 @@ from threefold.protect.registry.registration import runs_here
 from threefold.recover.sheet.recovery_file import record_new_opener
 from threefold.settings import master_keys
 from threefold.settings.master_keys import key_file
-from threefold.settings.sections.sections import Settings, load
+from threefold.settings.sections.sections import load
 from threefold.settings.sections.store_section import Store
 from threefold.storage.keys.wrapped import WrappedCopy, copies
 from threefold.upkeep.keys import rewrap
@@ -63,7 +63,7 @@ def _lock_out_former_keys(given: RotateOptions) -> None:
     dialogue = Dialogue() if given.output.as_json else dialogue_of_process()
     stores = stores_with_keys(given.settings)
     # These come first: such a store may already refuse the key in the settings.
-    begun = {store.name: _tested(given, store) for store in stores if has_begun(given.settings, store)}
+    begun = {store.name: _tested(given, store) for store in stores if change_folder(given.settings, store).exists()}
     behind: list[KnownProcess] = []
     with naming_stopped_stores(given.settings):
         if given.passphrase:
@@ -110,9 +110,7 @@ async def _change_passphrase(given: RotateOptions, dialogue: Dialogue) -> list[K
     async def put_in_force(keyring: Keyring) -> list[KnownProcess]:
         secret_file.replace(path, keyfile.encode(keyring))  # the new key must never be only in the stores
         record_new_opener(given.settings)
-        old = await copies(parts.all_stores, keyring)
-        await rewrap.Rewrap(parts.all_stores, keyring, given.output.note).run(openers, old)
-        _update_wrapped_file(given.settings, keyring, openers)
+        await _wrap(given, parts, keyring, openers)
         await services_without(keyring)
         secret_file.replace(path, keyfile.encode(keyring.activated()))
         return await services_without(keyring.activated())
@@ -156,10 +154,11 @@ async def _finish(given: RotateOptions, changes: Sequence[StoreKeyDialog], behin
     async with _open(given) as parts:
         written = await renew_sheet_and_file(parts, given.config, given.output)
     lines = []
-    if given.passphrase:
+    if given.passphrase and not any(service.running for service in behind):
         lines.append("The new passphrase opens everything. The former one opens nothing that is saved from now on.")
     if hosts := sorted({service.host for service in behind}):
-        lines.append(f"If Threefold still runs on {together(hosts)}, copy {key_file(given.settings)} there now.")
+        lines.append(f"On {together(hosts)}, Threefold has the former key. If it still runs there, copy this file now:")
+        lines.append(f"  {key_file(given.settings)}")
     if left := [change for change in changes if not change.is_done]:
         names = together([change.keys.given.name for change in left])
         lines.append(f"The former recovery file still has the key of {names}. Change one store at a time:")
@@ -190,8 +189,7 @@ async def _prepare_key(given: RotateOptions) -> None:
             new_split = rewrap.new_split()
             deliver_shares(settings, output, new_split, given.to)
             openers.append(new_split.opener)
-        await rewrap.Rewrap(parts.all_stores, keyring, output.note).run(openers, wrapped_copies)
-        _update_wrapped_file(settings, keyring, openers)
+        await _wrap(given, parts, keyring, openers)
     facts = {"prepared": keyring.newest, "in_force": keyring.key_id, "file": path}
     output.report(
         facts,
@@ -243,7 +241,11 @@ async def _activate(given: RotateOptions) -> None:
     )
 
 
-def _update_wrapped_file(settings: Settings, keyring: Keyring, openers: list[Opener]) -> None:
+async def _wrap(given: RotateOptions, parts: Components, keyring: Keyring, openers: list[Opener]) -> None:
+    """Replace all wrapped keys, in the stores and in the folder."""
+    old = await copies(parts.all_stores, keyring)
+    rewrap.require_all_keys(old, keyring)  # another host may have changed the key meanwhile
+    await rewrap.Rewrap(parts.all_stores, keyring, given.output.note).run(openers, old)
     for opener in openers:
         if isinstance(opener, Passphrase):
-            master_keys.replace_wrapped(settings, rewrap.wrapped(keyring, opener))
+            master_keys.replace_wrapped(given.settings, rewrap.wrapped(keyring, opener))

@@ -5,23 +5,23 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from starlette.types import ASGIApp
 
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.cli.shared.store_reload import with_tested_logins
 from threefold.features.plan.plan_service import PlanService
 from threefold.features.plan.plan_wiring import open_service
 from threefold.features.plan.web.plan_app import create_app
 from threefold.health.monitor.endpoint import serve_metrics
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.report import log_event
-from threefold.protect.components import open_parts
-from threefold.settings.opened_stores import store_configs
+from threefold.protect.components import Components, open_parts
 from threefold.settings.sections.sections import Settings
 from threefold.ui.web.secret_link import Exposure
 
@@ -35,7 +35,7 @@ class RunningPlan:
     """
 
     service: PlanService
-    _keyring: Keyring
+    _parts: Components
 
     def __init__(
         self, config: Path, settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
@@ -54,7 +54,7 @@ class RunningPlan:
             parts = await stack.enter_async_context(opening)
             self.service = await stack.enter_async_context(open_service(parts, log_event))
             self._settings, previous, self._resources = settings, self._resources, stack.pop_all()
-        self._keyring = parts.keyring
+        self._parts = parts
         self.opened.set()
         await previous.aclose()
 
@@ -85,10 +85,9 @@ class RunningPlan:
 
     async def _run_until_change(self) -> Settings:
         work = asyncio.create_task(self.service.run())
-        changes = [
-            asyncio.create_task(self._reload.wait(self._settings, lambda: True, keys=self._keyring)),
-            asyncio.create_task(self._replaced()),
-        ]
+        tested = partial(with_tested_logins, self._parts)
+        reloading = self._reload.wait(self._settings, lambda: True, tested, keys=self._parts.keyring)
+        changes = [asyncio.create_task(reloading), asyncio.create_task(self._replaced())]
         try:
             await asyncio.wait({work, *changes}, return_when=asyncio.FIRST_COMPLETED)
             if work.done():
@@ -109,4 +108,3 @@ class RunningPlan:
             raise BadInput(
                 "[plan] and [system] name cannot change while the plan is served", hint="restart the command"
             )
-        store_configs(new)

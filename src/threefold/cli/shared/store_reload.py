@@ -15,7 +15,7 @@ from typing import Any
 
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.errors import Refused
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.kernel.report import log_event
 from threefold.protect.components import Components, read_membership
@@ -31,10 +31,8 @@ from threefold.settings.opened_stores import (
 from threefold.settings.replacement_mark import is_requested, mark_file
 from threefold.settings.sections.sections import Settings
 from threefold.settings.sections.store_section import Store
-from threefold.storage.quorum.object_keys import FORMAT
 from threefold.storage.stores.address import location_of
 from threefold.storage.stores.new_keys import try_client
-from threefold.storage.stores.store import Unknown, Unmarked
 
 
 class StoreReload:
@@ -97,17 +95,14 @@ async def with_tested_logins(parts: Components, new: Settings) -> Settings:
         if before is None or store.name == named_stores(new).leaving or _login(before) == _login(store):
             continue
         if not lacks_credentials(new, store):
-            await _test_login(parts, new, store, has_moved=_has_moved(before, store))
+            await _test_login(parts, new, store)
     return new
 
 
-async def _test_login(parts: Components, new: Settings, store: Store, *, has_moved: bool) -> None:
+async def _test_login(parts: Components, new: Settings, store: Store) -> None:
     client = open_configured(new, config_of(new, store))
     try:
-        if not has_moved:
-            await try_client(parts.stores[store.name], client, parts.clock)
-        elif isinstance(answer := await client.read(FORMAT), Unknown) and not isinstance(answer, Unmarked):
-            raise Unavailable(answer.reason, hint=answer.hint)
+        await try_client(parts.stores[store.name], client, parts.clock)
     finally:
         await client.close()
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.cli.shared.store_reload import with_tested_logins
 from threefold.cli.standby.options import StandbyOptions
 from threefold.features.failover.failover_health import STANDBY_READY
 from threefold.features.failover.failover_wiring import agent_of, lock_data_dir
@@ -146,7 +147,9 @@ class _AgentRun:
                 agent.monitor.report_leader_to(feed)
                 work = asyncio.create_task(agent.run())
                 stopped = asyncio.create_task(self._stop.wait())
-                new = asyncio.create_task(self._reload.wait(found, lambda: agent.between_switches, keys=parts.keyring))
+                tested = partial(with_tested_logins, parts)
+                reloading = self._reload.wait(found, lambda: agent.between_switches, tested, keys=parts.keyring)
+                new = asyncio.create_task(reloading)
                 try:
                     await asyncio.wait({work, stopped, new}, return_when=asyncio.FIRST_COMPLETED)
                     if work.done():

@@ -34,12 +34,8 @@ def stores_with_keys(settings: Settings) -> list[Store]:
     return [store for store in remote if store.secret and not lacks_credentials(settings, store)]
 
 
-def has_begun(settings: Settings, store: Store) -> bool:
-    """Decide whether an earlier command has left the change of this store's key unfinished."""
-    return _folder(settings, store).exists()
-
-
-def _folder(settings: Settings, store: Store) -> Path:
+def change_folder(settings: Settings, store: Store) -> Path:
+    """Return the folder that exists while the change of this store's key is unfinished."""
     return settings.folder / local_files.key_change(settings.system.name, store.name)
 
 
@@ -48,7 +44,7 @@ class StoreKeyChange:
 
     def __init__(self, config: Path, settings: Settings, store: Store) -> None:
         self._config = config
-        folder = _folder(settings, store)
+        folder = change_folder(settings, store)
         used = config_of(settings, store)
         if not (folder / _FORMER_KEY).exists():
             login = {"key_id": used.access_key_id, "secret": used.secret_access_key}

@@ -10,6 +10,7 @@ from typing import Any, Final
 from threefold.kernel.errors import BadInput
 from threefold.kernel.parsing.text_file import plain_blanks
 
+_MAX_DOTS: Final = 500  # tomllib's time and memory grow with the square of a key's depth
 _AT: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)")
 _QUOTES: Final = re.compile("[\u2018-\u201f\u00ab\u00bb\u2039\u203a\u2032\u2033\uff02\uff07`\u00b4]")
 _BACKSLASH: Final = re.compile(r'"[^"]*\\[^"]*"')
@@ -22,6 +23,8 @@ def parse_toml(text: str, name: str, *, hint: str = "") -> dict[str, Any]:
 
     Raises BadInput with the line and the likely cause of an error. ``hint`` is used if the cause is unknown.
     """
+    if any(line.count(".") > _MAX_DOTS for line in text.split("\n")):
+        raise BadInput(f"{name} has a line with too many dots", hint="check the path: is this another file?")
     try:
         return tomllib.loads(text)
     except tomllib.TOMLDecodeError as error:

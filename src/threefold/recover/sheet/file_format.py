@@ -131,7 +131,7 @@ def from_text(text: str, name: str) -> LockedFile:
         if not 0 <= zstandard.frame_content_size(frame) <= _MAX_BYTES:
             raise Damaged(f"{name} is damaged", hint=_OTHER_COPY)
         locked = load_record(LockedFile, zstandard.decompress(frame))
-    except (binascii.Error, zstandard.ZstdError, ValueError):
+    except (binascii.Error, zstandard.ZstdError, ValueError, RecursionError):
         raise Damaged(f"{name} is damaged", hint=_OTHER_COPY) from None
     if locked.version != _VERSION:
         raise BadInput(f"{name} was written by a later release of Threefold", hint="install the newest release")

@@ -13,7 +13,7 @@ from threefold.protect.components import Components
 from threefold.protect.registry.feature_registry import Registry
 from threefold.protect.registry.known_processes import KnownProcess
 from threefold.protect.registry.registration import is_service, runs_here
-from threefold.settings.in_use import MASTER_KEY, keys_fingerprint
+from threefold.settings.in_use import MASTER_KEY, fingerprints
 
 _POLL_S: Final = 1.0
 
@@ -27,14 +27,15 @@ async def wait_for_services(
     """
     registry = Registry(parts.stores, keyring, parts.clock)
     deadline = parts.clock.monotonic() + timeout_s
-    awaited: list[KnownProcess] = []
+    present = (MASTER_KEY, fingerprints("keys", parts.settings, keyring)[MASTER_KEY])
+    is_said = False
     while True:
         services = [one for one in await registry.processes(watch=True) if is_service(one)]
-        behind = [one for one in services if (MASTER_KEY, keys_fingerprint(keyring)) not in one.uses]
+        behind = [one for one in services if present not in one.uses]
         running = [one for one in behind if one.running]
         if not running or parts.clock.monotonic() > deadline:
             return [one for one in behind if runs_here(one) is not False]
-        if not awaited:
-            awaited = running
-            on_wait(awaited)
+        if not is_said:
+            on_wait(running)
+        is_said = True
         await parts.clock.sleep(_POLL_S)

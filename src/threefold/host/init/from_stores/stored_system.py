@@ -18,7 +18,7 @@ from threefold.host.init.from_stores.given import GivenStore
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.crypto.hardening import keep_out_of_dumps
 from threefold.kernel.crypto.keys import Keyring
-from threefold.kernel.crypto.wrapped_keys import Opener
+from threefold.kernel.crypto.wrapped_keys import Opener, WrongOpener
 from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.process.tasks import cancel_and_wait
@@ -213,7 +213,13 @@ async def read_system(
         if known and await _has_all_keys(known, stores):
             keyring = known
         else:
-            keyring = await unwrap_from_stores(stores, clock, opener())
+            secret = opener()
+            try:
+                keyring = await unwrap_from_stores(stores, clock, secret)
+            except WrongOpener:  # the passphrase may be newer than the time as of which the stores are read
+                if not (present := [replace(one, as_of=None) for one in given if one.as_of and one.name in stores]):
+                    raise
+                keyring = await unwrap_from_stores(_opened(present, name, closing), clock, secret)
         newest = await read_newest(stores, keyring, name)
         addresses = {each.name: each.address for each in given}
         warnings += _doubts(newest, [each for each in stores if each not in newest.silent], addresses)
