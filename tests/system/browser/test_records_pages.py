@@ -154,10 +154,11 @@ async def test_a_restore_shows_a_new_preview_after_an_edit(shop: Site, user: Per
     await user.press("Apply")
     await _check(user, "2 rows will change", "restore-again")
     await expect(page.get_by_label("Summary")).to_contain_text("Nothing was changed")
-    await expect(page.get_by_label("Summary").get_by_role("button").first).to_contain_text(f"transaction {wrong}")
+    await expect(page.get_by_label("Summary").get_by_role("button").first).to_have_text("Preview the undo")
     await user.press("Preview the undo")
     await user.sees_heading("Preview of the undo")
     await user.press("Apply")
     await user.sees_heading("1 row changed")
+    await expect(page.get_by_label("Summary")).to_contain_text(f"Transaction {wrong}")
     restored = "SELECT city, item FROM customers c JOIN orders ON customer = c.id WHERE c.id = 60"
     assert await sql(restored) == [("Ulm", "Tea")]
