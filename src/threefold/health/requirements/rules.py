@@ -361,7 +361,7 @@ def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
         "data_checksums is on",
         "off",
         _checksums_remedy(facts),
-        warning="damage on the primary's disk is copied into snapshots unnoticed",
+        warning="bytes that a failing disk changes reach the snapshots unnoticed",
     )
 
 
