@@ -51,6 +51,7 @@ RECOVERED: Final = ".after-recovery"  # `recover` has started a successor; the n
 WHOLE_RECOVERY: Final = ".whole-recovery.json"  # `recover FILE` made the folder; it has what a repeated run needs
 ATTACKED: Final = ".attacked"  # an attacker may have the folder's keys, so it protects nothing
 LATER_STORES: Final = ".later-stores.json"  # those that have joined after [system] as_of
+LATER_ERASURES: Final = ".later-erasures.jsonl"  # the CRM's erasures after [system] as_of, which may be forged
 SILENT_STORES: Final = ".silent-stores.json"  # `recover FILE` has just found these stores silent
 HAD_SERVICES: Final = ".had-services"  # `down --release` removed services, so hints propose `up --service`
 

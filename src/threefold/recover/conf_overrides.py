@@ -30,6 +30,8 @@ SEVERED: Final = {
     "archive_cleanup_command": "",
     "recovery_end_command": "",
 }
+# A copy or an earlier moment gets a new random value, from which an application learns not to repeat its work.
+BRANCH: Final = "threefold.branch"
 PROMOTED: Final = "postgresql.auto.conf.promoted"
 REPLAYING: Final = "threefold-replaying"
 HISTORY_MARKS: Final = "threefold-history-marks"  # the comments that the new timeline's history file gets

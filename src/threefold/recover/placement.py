@@ -28,7 +28,7 @@ from threefold.postgres.binaries import account
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import CHOSEN_END, History, history_name, parse_history
 from threefold.protect.production.recovery_marks import recovery_mark
-from threefold.recover.conf_overrides import HISTORY_MARKS, REPLAYING
+from threefold.recover.conf_overrides import BRANCH, HISTORY_MARKS, REPLAYING
 from threefold.recover.files.files_moment import moment_of
 from threefold.recover.files.last_saves import LastSaves, last_saves
 from threefold.recover.folder.durable_writes import disk_errors
@@ -291,7 +291,7 @@ class Placement:
             known=self.planned.log.extent.history_files.keys(),
             highest=origin.highest_timeline(snapshot.system_identifier) if origin else 0,
         )
-        return ServerFiles(
+        files = ServerFiles(
             replay.destination.into,
             self.progress,
             command,
@@ -301,6 +301,10 @@ class Placement:
             last_limits=replay.last_limits,
             for_patroni=start is not None and start.for_patroni,
         )
+        is_newest = isinstance(self.search.target, Latest) and not self.planned.plan.is_earlier_history
+        if self.connections.isolated or self.request.stores_as_of or not is_newest:
+            files.start_overrides[BRANCH] = self.vault.clock.new_id()
+        return files
 
     def before_opening(self, plan: ReplayPlan, replay: Replay) -> None:
         """Record what has to be known before the server can open, because it may outlive this process.

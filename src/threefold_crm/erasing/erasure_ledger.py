@@ -69,13 +69,14 @@ def entries_in(text: bytes, source: str) -> list[ErasureEntry]:
 class ErasureLedger:
     """The ledger file. Several processes may append to it at the same time.
 
-    A ledger with stores overrides `record`, `fetch` and `publish`.
+    A ledger with stores overrides `record`, `fetch`, `publish` and `is_copy`.
     """
 
     is_stored = False
 
     def __init__(self, path: Path, *, lacks_keys: bool = False) -> None:
         self.path = path
+        self.doubted: Path | None = None  # the file of doubted_erasures.py
         self.lacks_keys = lacks_keys  # the settings have stores, but this process cannot read them
         self.fetched: list[ErasureEntry] = []  # entries of the stores that the file may lack
         self.replaying = asyncio.Lock()  # two tasks must not repeat the same erasure
@@ -93,6 +94,10 @@ class ErasureLedger:
         Returns False if that has to wait until the database of ``connection`` is production.
         """
         return True
+
+    async def is_copy(self, connection: Connection) -> bool:  # noqa: ARG002
+        """Decide whether the stores show that this database is a copy of production. Raises a ThreefoldError."""
+        return False
 
     async def save_fetched(self) -> None:
         """Copy the fetched entries into the file. The stores keep them, so a failure is only logged."""

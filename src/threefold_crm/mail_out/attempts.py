@@ -19,6 +19,7 @@ from typing import Any, Final
 NO_ADDRESS: Final = "the customer has no e-mail address"
 NO_RECIPIENT: Final = "the issue or the recipient was deleted or deactivated"
 OTHER_CUSTOMER: Final = "the issue has another customer now"
+ON_HOLD: Final = "this database is a copy or an earlier state, so e-mail waits until you release it in Outgoing mail"
 NOT_CONFIGURED: Final = "no mail server configured"
 ID_HEADER: Final = "X-Threefold-ID"  # repeats the Message-ID, which a relay may replace
 OUTREACH: Final = "outreach"  # the purpose of e-mail about an incident

@@ -20,7 +20,14 @@ _SORT: Final = "-created_at"
 
 
 async def server_state(connection: Connection) -> Row:
-    return (await (await connection.execute("SELECT configured, error, since FROM crm.mail_server")).fetchall())[0]
+    """Whether mail can be sent. ``error`` says why not, also while the queue is ``on_hold``."""
+    (row,) = await (await connection.execute(_SERVER, [attempts.ON_HOLD])).fetchall()
+    return row
+
+
+async def release(tx: Tx) -> None:
+    await tx.connection.execute("UPDATE crm.mail_server SET on_hold = false")
+    tx.changed.add(RecordChange(LIVE_KIND, UUID(int=0)))
 
 
 async def counts(connection: Connection) -> Row:
@@ -105,6 +112,9 @@ async def cancel(tx: Tx, mail: UUID) -> None:
     tx.changed.add(RecordChange(LIVE_KIND, mail))
 
 
+_SERVER: Final = """
+    SELECT configured, since, on_hold, CASE WHEN on_hold THEN %s ELSE error END AS error FROM crm.mail_server
+"""
 _COUNTS: Final = """
     SELECT (SELECT count(*) FROM (SELECT FROM crm.outgoing_mail WHERE state = 'waiting' LIMIT %(limit)s) w) AS waiting,
            (SELECT count(*) FROM (SELECT FROM crm.outgoing_mail WHERE state = 'failed' LIMIT %(limit)s) f) AS failed

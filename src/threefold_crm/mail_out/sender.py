@@ -137,6 +137,9 @@ class MailSender:
             work = await transitions.pending_work(connection, outreach=self._outreach)
         if not self._database.watch.writable:
             raise Unavailable("the database takes no writes")
+        if work["is_elsewhere"]:
+            await self._write(transitions.hold_if_repeated)
+            return True
         await self._record_limits(work)
         if not work["configured"]:
             await self._set_error("")

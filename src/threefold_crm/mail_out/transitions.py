@@ -8,6 +8,7 @@ from operator import itemgetter
 from typing import Any, Final
 from uuid import UUID
 
+from threefold.kernel.report import log_event
 from threefold_crm.mail_out import attempts, outreach_mail, recipients
 from threefold_crm.mail_out.account_limits import Limits
 from threefold_crm.mail_out.compose import OutgoingFile
@@ -26,6 +27,7 @@ async def pending_work(connection: Connection, *, outreach: bool = False) -> Row
 
     Each claim is given with its last heartbeat. ``outreach``: ``due`` is about outreach, else about all other messages.
     ``paused``: the error is a refusal of the account, so a successful login does not end it.
+    ``is_elsewhere``: no sender has seen this queue in this copy of the database yet.
     """
     statement = _PENDING.format(which=_WHICH[outreach]).encode()
     return (await (await connection.execute(statement, {"retention": _NOTIFICATION_RETENTION})).fetchall())[0]
@@ -34,6 +36,14 @@ async def pending_work(connection: Connection, *, outreach: bool = False) -> Row
 async def set_server_state(tx: Tx, *, configured: bool, error: str) -> None:
     await tx.connection.execute(_SERVER_STATE, {"configured": configured, "error": error})
     tx.changed.add(RecordChange(LIVE_KIND, UUID(int=0)))
+
+
+async def hold_if_repeated(tx: Tx) -> None:
+    """Hold the queue of a copy or an earlier moment, if it has anything that the original may have sent since."""
+    (server,) = await (await tx.connection.execute(_HOLD)).fetchall()
+    tx.changed.add(RecordChange(LIVE_KIND, UUID(int=0)))
+    if server["on_hold"]:
+        log_event("outgoing mail is held", level="warning", reason=attempts.ON_HOLD)
 
 
 async def set_limits(tx: Tx, limits: Limits) -> None:
@@ -169,7 +179,17 @@ async def _change(tx: Tx, statement: str, values: dict[str, Any]) -> bool:
 
 
 _PAUSE_IS_OVER: Final = "(SELECT outreach_from <= now() FROM crm.mail_server)"
-_WHICH: Final = {False: "m.outreach_id IS NULL", True: f"{outreach_mail.MAY_GO} AND {_PAUSE_IS_OVER}"}
+_IS_RELEASED: Final = "(SELECT NOT on_hold AND crm.origin() = ANY(origins) FROM crm.mail_server)"
+_WHICH: Final = {
+    False: f"{_IS_RELEASED} AND m.outreach_id IS NULL",
+    True: f"{_IS_RELEASED} AND {outreach_mail.MAY_GO} AND {_PAUSE_IS_OVER}",
+}
+_HOLD: Final = """
+    UPDATE crm.mail_server SET origins = array_remove(origins, crm.origin()) || crm.origin(),
+        on_hold = on_hold OR EXISTS (SELECT FROM crm.outgoing_mail WHERE state IN ('waiting', 'sending'))
+                          OR EXISTS (SELECT FROM crm.outreach_messages WHERE state = 'running')
+    RETURNING on_hold
+"""
 _SERVER_STATE: Final = """
     UPDATE crm.mail_server SET configured = %(configured)s, error = %(error)s,
         since = CASE WHEN error <> '' AND %(error)s <> '' THEN since ELSE now() END
@@ -192,7 +212,7 @@ _PAUSE_OUTREACH: Final = """
     FROM crm.outgoing_mail WHERE id = %(id)s AND outreach_id IS NOT NULL
 """
 _PENDING: Final = """
-    SELECT configured, error, per_day, per_minute,
+    SELECT configured, error, per_day, per_minute, crm.origin() <> ALL(origins) AS is_elsewhere,
         error <> '' AND (outreach_from > now() OR EXISTS (
             SELECT FROM crm.outgoing_mail m WHERE state IN ('waiting', 'sending') AND held AND m.error = s.error
         )) AS paused,

@@ -123,6 +123,8 @@ def where(actor: Actor, kind: RecordType, query: ListQuery) -> SqlCondition:
         raise NotFound("not found")
     conditions = [scope(actor, kind)]
     conditions.append(SqlCondition(sql.SQL("deleted_at IS NOT NULL" if query.deleted else "deleted_at IS NULL"), []))
+    if query.deleted and not actor.is_administrator:
+        conditions.append(SqlCondition(sql.SQL("id NOT IN (SELECT record_id FROM crm.hidden_records)"), []))
     conditions += [_filter(kind, one) for one in query.filters]
     if query.text:
         conditions.append(matching.condition(kind, query.text))
@@ -253,9 +255,14 @@ async def one(connection: Connection, actor: Actor, kind: RecordType, id_: UUID,
             )
         )
     row = await (await connection.execute(statement, [id_, *which.params])).fetchone()
-    if row is None:
+    if row is None or (row["deleted_at"] and not actor.is_administrator and await _is_hidden(connection, id_)):
         raise NotFound(f"{kind.word} not found")
     return row
+
+
+async def _is_hidden(connection: Connection, id_: UUID) -> bool:
+    """Whether a deleted record waits for an administrator's decision (erasing/doubted_erasures.py)."""
+    return (await connection.execute("SELECT FROM crm.hidden_records WHERE record_id = %s", [id_])).rowcount > 0
 
 
 _STATEMENTS_OF_ONE: Final[dict[tuple[str, bool, bool], sql.SQL]] = {}

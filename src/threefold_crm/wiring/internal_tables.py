@@ -12,7 +12,7 @@ IS_CRM: Final = """
 # Besides logs and queues, these hold copies of personal data that no id connects to a person.
 # An undo of the mail tables would send or file a message a second time.
 INTERNAL: Final = {
-    *("log", "erasures", "migrations", "deliveries", "webhook_feed", "batches", "views"),
+    *("log", "erasures", "doubted_erasures", "migrations", "deliveries", "webhook_feed", "batches", "views"),
     *("imports", "import_chunks", "import_records", "import_account_keys", "import_meanings"),
     *("outgoing_mail", "mail_server", "mail_tokens", "mail_references", "incoming_mail", "mailboxes", "mail_copies"),
     *("accepted_lists", "case_activity", "case_reads", "notifications", "notification_choices"),

@@ -25,6 +25,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel import local_files
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
@@ -39,7 +40,7 @@ from threefold.settings import master_keys
 from threefold.settings.opened_stores import store_configs
 from threefold.settings.sections.sections import CrmSettings, load, read_tables
 from threefold_crm.edge.edge_erasure import erase_from_edge
-from threefold_crm.erasing import erasure
+from threefold_crm.erasing import doubted_erasures, erasure
 from threefold_crm.erasing.erasure_ledger import ErasureEntry, ErasureLedger
 from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.request_context import Connection, Tx
@@ -162,7 +163,12 @@ def has_protection(config: Path) -> bool:
 
 def ledger_of(settings: CrmSettings, config: Path, warn: Callable[[str], None]) -> ErasureLedger:
     """Build the ledger for the settings in the file ``config``. Warns if this process lacks the stores' keys."""
-    path = settings.path(settings.crm.erasures)
+    ledger = _with_stores(settings.path(settings.crm.erasures), config, warn)
+    ledger.doubted = settings.folder / local_files.LATER_ERASURES
+    return ledger
+
+
+def _with_stores(path: Path, config: Path, warn: Callable[[str], None]) -> ErasureLedger:
     if not has_protection(config):
         return ErasureLedger(path)
     try:
@@ -211,6 +217,9 @@ class StoredLedger(ErasureLedger):
         self.fetched.extend(unlisted)
         return True
 
+    async def is_copy(self, connection: Connection) -> bool:
+        return await self._reach(connection) is Reach.DATABASE
+
     async def _reach(self, connection: Connection) -> Reach:
         async with self._open_parts() as parts:
             stored = await StoredErasures.open(parts)
@@ -245,6 +254,8 @@ async def replay_known(database: Database, ledger: ErasureLedger) -> None:
     """Repeat the erasures that this process knows without asking the stores."""
     async with ledger.replaying:
         erased = await erasure.replay(database, ledger, HOOKS)
+        if ledger.doubted and ledger.doubted.exists():
+            await doubted_erasures.hide(database, ledger.doubted)
     if erased:
         log_event("erasures replayed", people=len(erased))
 

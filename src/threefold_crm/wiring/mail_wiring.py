@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.protocols.oauth import Tokens
 from threefold.settings.oauth_secrets import credentials_of
 from threefold.settings.sections.crm_sections import host_and_port
@@ -20,18 +23,21 @@ from threefold_crm.mail_out.compose import Identity
 from threefold_crm.mail_out.sender import MailSender, keep_unsent
 from threefold_crm.mail_out.sent_journal import SentJournal
 from threefold_crm.mail_out.smtp import SmtpServer
+from threefold_crm.mail_out.transitions import hold_if_repeated
+from threefold_crm.model.permissions import SYSTEM
 from threefold_crm.readiness.outreach import waves
 from threefold_crm.sql.crm_database import Database
 
 _SMTPS_PORT = 465
 _IMAP_PORT = 143
+_JUDGEMENT_TIMEOUT_S = 10.0
 
 
 def mail_tasks(
     settings: CrmSettings, database: Database, clock: Clock, ledger: ErasureLedger
 ) -> tuple[BackgroundTask, ...]:
     allowed = partial(accepts_changes, database)
-    sending, mailbox = _sending(settings, database, clock, allowed), mailbox_of(settings, clock)
+    sending, mailbox = _sending(settings, database, clock, ledger, allowed), mailbox_of(settings, clock)
     if mailbox is None:
         return sending
     own = [settings.crm.mail.address or ""]
@@ -79,7 +85,7 @@ def smtp_server_of(settings: CrmSettings, clock: Clock) -> SmtpServer | None:
 
 
 def _sending(
-    settings: CrmSettings, database: Database, clock: Clock, allowed: Callable[[], bool]
+    settings: CrmSettings, database: Database, clock: Clock, ledger: ErasureLedger, allowed: Callable[[], bool]
 ) -> tuple[BackgroundTask, ...]:
     mail, server = settings.crm.mail, smtp_server_of(settings, clock)
     if server is None or mail.address is None:
@@ -88,7 +94,19 @@ def _sending(
     reads_mailbox = mail.imap_server is not None or not settings.desk.here
     identity = Identity(mail.address, mail.name, settings.crm.public_url, mail.subaddress, report_path, reads_mailbox)
     sender = partial(MailSender, database, clock, server, identity, SentJournal(settings.path(mail.journal)))
-    return sender().run, sender(outreach=True, allowed=allowed).run, partial(waves.run, database, clock, allowed)
+    senders = (sender(), sender(outreach=True, allowed=allowed))
+    return *(partial(_send, database, ledger, one) for one in senders), partial(waves.run, database, clock, allowed)
+
+
+async def _send(database: Database, ledger: ErasureLedger, sender: MailSender) -> None:
+    """Run a sender. Only the stores can tell a clone from production, and mail goes on if they do not answer."""
+    with suppress(ThreefoldError, TimeoutError):
+        async with asyncio.timeout(_JUDGEMENT_TIMEOUT_S), database.read() as connection:
+            is_copy = await ledger.is_copy(connection)
+        if is_copy:
+            async with database.write(SYSTEM) as tx:
+                await hold_if_repeated(tx)
+    await sender.run()
 
 
 def _tokens(settings: CrmSettings, user: str | None, password: str | None, clock: Clock) -> Tokens | None:

@@ -123,6 +123,7 @@ async def test_an_erasure_survives_the_loss_of_the_site_and_a_store(place: Path)
         here.config = place / "dr/threefold.toml"
         await here.recover("--to", before)
         assert await names_in(here.primary) == {"Odd Vik", "Eva Lund"}
+        assert await here.primary.sql("SELECT crm.origin() = ANY(origins) FROM crm.mail_server") == [(False,)]
         assert "erased later" in (await here.refused("crm", "serve", "--read-only"))["error"]
         without_key = {"THREEFOLD_KEYS__MASTER": "file:lost.key"}
         assert "lacks the stores' keys" in (await here.refused("crm", "serve", env=without_key))["error"]

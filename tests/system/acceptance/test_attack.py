@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import time
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,11 @@ import pytest
 from tests.support.command_line import place
 from tests.support.postgres.cluster import SUPERUSER
 from tests.support.ransomware.shop import Shop, shop
+from tests.support.waiting import until
+from threefold.kernel.local_files import LATER_ERASURES
+from threefold.protect.components import open_parts
 from threefold.settings.sections.sections import load
+from threefold.storage.quorum.documents import StoredDocuments
 
 __all__ = ["place", "shop"]  # fixtures
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("quick_passphrases")]
@@ -36,7 +41,10 @@ async def test_a_new_machine_gets_the_state_before_the_files_were_encrypted(shop
         before = shop.files()
         await shop.encrypt()
         shop.primary.server.kill()
-    await shop.create("documents/erasures/0123")
+    async with open_parts(load(place / "old/threefold.toml")) as parts:
+        await StoredDocuments(parts.stores, parts.keyring, parts.clock, "erasures").put("0123", b"an erasure")
+    stored = time.time()
+    await until(lambda: time.time() > stored + 2, "a later second at the stores")
     await shop.delete_with_the_sites_keys("")
     shop.bucket.s3().put_object(Bucket="crm-dr", Key="threefold/after-2027-01-04/crm/format", Body=b"1")
     shutil.rmtree(place / "old")
@@ -56,6 +64,7 @@ async def test_a_new_machine_gets_the_state_before_the_files_were_encrypted(shop
     assert "another time" in (await here.run(*init, "--as-of", "now", code=2, **shop.secrets))["error"]
     assert await shop.recovered_rows("dr") == sorted(before)
     assert shop.files() == before
+    assert (place / "dr" / LATER_ERASURES).read_bytes() == b"an erasure"
     assert "--after-attack" in (await here.run("up", "dr", "--admin", SUPERUSER, code=3))["hint"]
 
 

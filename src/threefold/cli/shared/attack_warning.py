@@ -66,7 +66,7 @@ async def showing_traces(
         _show(traces, output, is_chosen=chosen is not None)
     if chosen:
         if later := sum(each.sign is Sign.ERASURE_ADDED and each.at >= chosen for each in search.additions):
-            output.warn(f"the CRM's ledger has {plural(later, 'erasure')} after that time; erase those people again")
+            output.warn(f"the CRM's ledger has {plural(later, 'erasure')} after that time; confirm each in the CRM")
         with _naming_earlier_time(chosen):
             yield search
         return

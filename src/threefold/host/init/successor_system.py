@@ -264,8 +264,9 @@ def creating_successor(
     with ExitStack() as disks, building(folder, passphrase) as draft:
         write_secret(draft / local_files.REPLICATION_PASSWORD, secrets.token_urlsafe(24))
         create_stores(draft, stores, disks, folder)
+        kept = [old.folder / local_files.SUPERUSER, old.folder / local_files.LATER_ERASURES]
         holds = [hold_file_of(old, each.name) for each in old.files]
-        for file in filter(Path.exists, [old.folder / local_files.SUPERUSER, *holds]):
+        for file in filter(Path.exists, [*kept, *holds]):
             shutil.copy(file, draft)
         (draft / local_files.FROM_STORES).write_text(successor.AFTER_ATTACK_TEXT)
         head = HEAD + _OFF_LINES if off else HEAD

@@ -35,9 +35,11 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine.malloc import keep_large_blocks
 from threefold.kernel.output.notes import Detail, Lack, Omission
 from threefold.kernel.output.progress import Progress
+from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.protect.components import Components, journal_of
+from threefold.recover.attack.later_erasures import save_later_erasures
 from threefold.recover.before.first_questions import protected_server
 from threefold.recover.before.rolled_back import without_rolled_back
 from threefold.recover.before.takeover_checks import refuse_during_switch, refuse_unless_lost
@@ -176,6 +178,8 @@ async def _recover_all(
             recovery = await _recover_database(order, request, parts, dialogue, progress)
             if recovery.promoted and not order.database.databases:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
+
+            await _keep_later_erasures(parts, dialogue.warn)
 
             # Its server takes the old one's place, unless it is an isolated copy.
             if not recovery.connections.isolated:
@@ -360,6 +364,14 @@ def _server_options(order: RecoveryOrder, parts: Components) -> AbstractContextM
     if order.start:
         return nullcontext(StartOptions(parts.binaries, order.port, settings=order.overrides))
     return nullcontext(None)
+
+
+async def _keep_later_erasures(parts: Components, warn: Callable[[str], None]) -> None:
+    """Tell the CRM whom to hide after a recovery as of a time before an attack."""
+    if as_of := parts.settings.system.as_of:
+        with disk_errors(parts.settings.folder):
+            if unread := await save_later_erasures(parts, as_of):
+                warn(f"cannot read {plural(unread, 'erasure')} of the CRM's ledger; erase those people again")
 
 
 def _record_as_of(order: RecoveryOrder, warn: Callable[[str], None]) -> None:

@@ -17,6 +17,7 @@ from fastapi import APIRouter, Query, Request, Response
 
 from threefold_crm.cases import admin_queries
 from threefold_crm.clocks import policies
+from threefold_crm.erasing import doubted_erasures
 from threefold_crm.model.record_types import COMMON_FIELDS, RECORD_TYPES, list_name
 from threefold_crm.pages import list_urls
 from threefold_crm.pages.query_parameters import OptionalDay, OptionalId, id_or_none, one_of
@@ -191,6 +192,7 @@ async def erasures(
         places = [place for row in found.rows for place in row["remaining"] or () if place["id"]]
         wanted = {kind: [UUID(place["id"]) for place in places if place["kind"] == kind] for kind in RECORD_TYPES}
         titles = {str(id_): title for id_, title in (await related.titles(connection, wanted)).items()}
+        undecided = await doubted_erasures.undecided(connection)
     pager = list_urls.pager("/admin/audit/erasures", [], found.prev, found.next)
-    context = {"rows": found.rows, "titles": titles, **pager}
+    context = {"rows": found.rows, "titles": titles, "undecided": undecided, **pager}
     return render(request, "admin/erasures.html", context)

@@ -43,6 +43,12 @@ async def send_failed_again(ctx: CurrentContext, outreach: str = "") -> Response
     return with_message(to_response(reply), reply.body.decode())
 
 
+@router.post("/mail/outgoing/release")
+async def release(ctx: CurrentContext) -> Response:
+    require_staff(ctx.actor)
+    return with_message(to_response(await ctx.write(no_content(queue_overview.release))), "The queue is released.")
+
+
 @router.post("/mail/outgoing/{mail}/again")
 async def send_again(ctx: CurrentContext, mail: str) -> Response:
     require_staff(ctx.actor)
