@@ -138,6 +138,8 @@ def _version(kind: str) -> int:
 
 def _together(body: dict[str, Any], operation: str) -> None:
     """Adjusts fields whose valid combinations a schema cannot express."""
+    if body.get("currency"):  # the document names ISO 4217, and does not list its codes
+        body["currency"] = "USD"
     if "first_response_minutes" not in body and ("record_kind" in body or "record_id" in body):
         if body.get("record_kind") and body.get("record_id"):
             body["record_id"] = IDS[body["record_kind"]]

@@ -36,7 +36,7 @@ async def test_an_issue_moves_after_a_question_and_shows_a_merged_one(crm: CrmSe
     await ada.check_layout("contact-log")
     await page.goto(f"/records/queries/{case['id']}")
     await expect(page.get_by_role("list", name="Messages")).to_contain_text("Still stuck")
-    await page.locator("#record-facts").get_by_text("Edit").click()
+    await ada.press("Edit")
     await page.get_by_role("combobox", name="Customer").fill("Bert")
     await page.get_by_role("option", name="Bert Right").click()
     await page.locator("#record-facts").get_by_role("button", name="Save", exact=True).click()

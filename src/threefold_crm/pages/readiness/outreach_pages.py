@@ -55,7 +55,7 @@ _OFTEN_EMPTY: Final = {"company": "an account", "product": "a product", "issue":
 _TAB: Final = "/incidents/{incident}/outreach"
 _COLUMNS: Final = (
     *("contact_id", "name", "company", "email", "phone"),
-    *("wave", "state", "reason", "sent_at", "answered_at", "case_id", "no_calls"),
+    *("wave", "state", "reason", "sent_at", "answered_at", "case_id", "no_calls", "do_not_contact", "no_advertising"),
 )
 _DONE: Final = {
     "pause": "The message is paused.",

@@ -130,6 +130,7 @@ _COUNTS: Final = f"""
 """
 _LIST: Final = f"""
     SELECT r.*, c.full_name AS name, c.phone, c.no_calls OR c.do_not_contact AS no_calls, a.name AS company,
+           c.do_not_contact, c.no_advertising,
            CASE WHEN reason = '{attempts.ERASED}' THEN '' ELSE coalesce(r.to_address, c.email) END AS email
     FROM (SELECT * FROM ({_RECIPIENTS}) r WHERE %(state)s IN ('', state) {{where}}
           ORDER BY wave {{direction}}, contact_id {{direction}} LIMIT {{limit}}) r
