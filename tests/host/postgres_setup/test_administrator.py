@@ -14,7 +14,8 @@ from threefold.host.postgres_setup.primary_steps import free_bytes
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server import wal_room
-from threefold.postgres.server.wal_room import read_free_bytes, slot_limit
+from threefold.postgres.server.slot_limits import slot_limit
+from threefold.postgres.server.wal_room import read_free_bytes
 from threefold.postgres.sql import read_only_session
 
 

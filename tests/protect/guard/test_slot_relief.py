@@ -11,7 +11,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.process.tasks import cancel_and_wait
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server import wal_room
-from threefold.postgres.server.wal_room import left_for_slot
+from threefold.postgres.server.slot_limits import left_for_slot
 from threefold.protect.guard.guard_session import GuardSession
 from threefold.protect.guard.slot_relief import relieve_disk
 

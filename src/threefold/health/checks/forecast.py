@@ -10,7 +10,7 @@ from typing import Final
 from threefold.kernel.output.finding import Finding, Origin, Severity, Trait
 from threefold.kernel.output.sql_text import identifier, literal
 from threefold.kernel.output.words import duration, size
-from threefold.postgres.server.wal_room import left_for_slot
+from threefold.postgres.server.slot_limits import left_for_slot
 
 NOTICE: Final = timedelta(days=14)
 ROLE: Final = "role"

@@ -29,7 +29,7 @@ from threefold.kernel.output.finding import Finding, Severity, Trait, slug
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.sql_text import identifier
 from threefold.kernel.postgres_versions import MAJORS
-from threefold.postgres.server.wal_room import MIN_LIMIT_MB, slot_limit
+from threefold.postgres.server.slot_limits import MIN_LIMIT_MB, slot_limit
 from threefold.protect.primary import manager_advice as advice
 from threefold.protect.primary.agent_links import agent_command
 from threefold.protect.primary.cluster_manager import Tool, is_ours

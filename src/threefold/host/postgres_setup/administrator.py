@@ -46,7 +46,7 @@ from threefold.postgres import maintenance
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.hosts import login_dsn
 from threefold.postgres.login_refusal import RefusalKind, read_refusal
-from threefold.postgres.server import wal_room
+from threefold.postgres.server import slot_limits, wal_room
 from threefold.postgres.server_errors import one_line
 from threefold.postgres.text_loader import with_text
 from threefold.protect.applications.known_applications import Application, presets
@@ -381,7 +381,7 @@ class Administrator:
             statements = [f"ALTER ROLE {identifier(primary.role)} SET {wal_room.CAPACITY} = {capacity};"]
             (slots,) = await _rows(connection, primary_steps.QUERY)
             if slots["unlimited"]:
-                statements += setting_statements({primary_steps.NAME: wal_room.slot_limit(free, slots["kept"])})
+                statements += setting_statements({primary_steps.NAME: slot_limits.slot_limit(free, slots["kept"])})
             await self._apply(connection, statements)
 
     async def make_logged(self, primary: ExistingPrimary, table: UnloggedTable) -> None:

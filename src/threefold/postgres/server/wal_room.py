@@ -1,4 +1,4 @@
-"""Measures the room that a primary has left for WAL, and says how much of it a replication slot may take.
+"""Measures the room that a primary has left for WAL.
 
 PostgreSQL cannot report its free space. On its own machine, the disk is asked. Elsewhere, the room is the `CAPACITY`
 that `threefold up --admin` has measured, less what the databases and the WAL take now.
@@ -14,31 +14,14 @@ from typing import Final
 from threefold.postgres.server.pid_file import read_pid_file
 from threefold.postgres.sql import Row, SqlLink
 
-MIN_LIMIT_MB: Final = 64
 CAPACITY: Final = "threefold.disk_bytes"  # a setting of Threefold's role: the free bytes plus those of `USED`
 USED: Final = "SELECT (pg_tablespace_size('pg_default') + sum(size))::int8 AS used FROM pg_ls_waldir()"
-# A slot that is given up frees its WAL only at the end of a checkpoint. Until then, the WAL and the tables grow.
-_RESERVE_CHECKPOINTS: Final = 4
 _SERVER: Final = f"""
 SELECT (SELECT setting FROM pg_settings WHERE name = 'data_directory') AS folder,
        floor(extract(epoch FROM pg_postmaster_start_time()))::int8 AS started,
        coalesce(inet_server_addr() = inet_client_addr() OR inet_server_addr() << '127.0.0.0/8', true) AS is_near,
        nullif(current_setting('{CAPACITY}', true), '')::int8 AS capacity
 """  # noqa: S608 - a constant
-
-
-def left_for_slot(kept: float, free: float, max_wal_size: float) -> float:
-    """Return how many more bytes a slot may take that has ``kept`` bytes now. Negative: it has too many.
-
-    It may take half of the room that there would be without it. On a large disk, it may take all but a reserve.
-    """
-    return max((free - kept) / 2, free - _RESERVE_CHECKPOINTS * max_wal_size)
-
-
-def slot_limit(free: int, kept: int = 0) -> str:
-    """Choose max_slot_wal_keep_size: half of the ``free`` bytes, and what slots have ``kept``, so they stay valid."""
-    megabytes = max(-(-kept // 2**20) + free // 2 // 2**20, MIN_LIMIT_MB)
-    return f"{megabytes // 1024}GB" if free >= 20 * 2**30 else f"{megabytes}MB"
 
 
 async def read_free_bytes(sql: SqlLink) -> int | None:

@@ -13,6 +13,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import Report
+from threefold.postgres.server.slot_limits import left_for_slot
 from threefold.postgres.sql import read_only_session
 from threefold.protect.guard.guard_session import GuardSession
 
@@ -50,7 +51,7 @@ async def _look(dsn: str, slot: str, kept: int, report: Report) -> float:
     async with read_only_session(dsn, application_name="room for threefold") as sql:
         if (free := await wal_room.read_free_bytes(sql)) is None:
             return _MAX_PAUSE_S
-        left = wal_room.left_for_slot(kept, free, (await sql.rows(_MAX_WAL))[0]["bytes"])
+        left = left_for_slot(kept, free, (await sql.rows(_MAX_WAL))[0]["bytes"])
         if left >= 0:
             return left / _MAX_WAL_BYTES_PER_S
         for _ in range(2):  # a WAL sender whose client does not read cannot send its error, and needs a second signal
