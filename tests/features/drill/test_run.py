@@ -284,7 +284,7 @@ async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tables
     assert "this machine cannot restrict it" in result["isolation"]["not_covered"][-1]
 
 
-async def test_a_certificate_of_production_fails_the_drill_where_all_clients_need_it():
+async def test_a_certificate_that_no_store_has_is_a_deviation():
     async with site(15) as here:
         data = here.primary.server.data_dir
         pem = here.home / "server.pem"
@@ -298,8 +298,8 @@ async def test_a_certificate_of_production_fails_the_drill_where_all_clients_nee
         await here.protect()
         await here.done("snapshot")
         configure(here)
-        failure = (await drill(here, 1))["failure"]
-    assert (failure["step"], str(pem) in failure["reason"]) == ("new-machine", True), failure
+        result = await drill(here)
+    assert any(f"no store has {pem}" in deviation["text"] for deviation in result["deviations"]), result
 
 
 async def test_commits_after_the_replays_end_are_listed_as_lost(here, tmp_path):

@@ -120,17 +120,19 @@ def test_settings_that_this_machine_does_not_support_are_replaced_and_reported()
         change.name: change for change in [*local_settings.paths(old, NOTHING), *local_settings.libraries(old, NOTHING)]
     }
     assert {name: change.value for name, change in changes.items()} == {
-        "ssl": "off",
+        "ssl_cert_file": "threefold-server.pem",
+        "ssl_key_file": "threefold-server.pem",
         "ssl_ca_file": "",
         "log_directory": "log",
         "shared_preload_libraries": "auto_explain",
     }
     assert "timescaledb is not installed" in str(changes["shared_preload_libraries"])
     assert list(local_settings.paths({"log_directory": "log"}, NOTHING)) == []
-    (linked,) = local_settings.paths({"ssl": "on"}, NOTHING)
-    assert "server.crt on this machine, so connections are not encrypted" in str(linked)
-    (revoked,) = local_settings.paths({"ssl_crl_file": "root.crl"}, NOTHING)
-    assert "revoked client certificates are accepted" in str(revoked)
+    linked, _ = local_settings.paths({"ssl": "on"}, NOTHING)
+    assert "server.crt on this machine, so TLS uses a self-signed certificate" in str(linked)
+    only_authority = local_settings.MachineChecks(lambda path: path == "ca.crt", lambda _: True, lambda _: True)
+    closed = local_settings.paths({"ssl_ca_file": "ca.crt", "ssl_crl_dir": "/etc/crl"}, only_authority)
+    assert {change.name: change.value for change in closed} == {"ssl_crl_dir": "", "ssl_ca_file": ""}
 
 
 def test_memory_settings_are_reduced_to_the_available_memory() -> None:
@@ -272,10 +274,11 @@ async def test_a_folder_that_the_user_starts_is_adapted_to_this_machine(tmp_path
         notes = RecordedProgress()
         await server_files.ServerFiles(tmp_path, notes, "false").write_for_user(Server(binaries(15), tmp_path, 0), None)
     found = effective(tmp_path)
-    assert (found["shared_preload_libraries"], found["ssl"]) == ("", "off")
+    assert (found["shared_preload_libraries"], found["ssl_cert_file"]) == ("", "threefold-server.pem")
     assert found["unix_socket_directories"] in {"/var/run/postgresql", "/tmp"}
     assert [each.split()[0] for each in notes.output] == [
-        "ssl",
+        "ssl_cert_file",
+        "ssl_key_file",
         "unix_socket_group",
         "unix_socket_permissions",
         "shared_preload_libraries",

@@ -19,12 +19,18 @@ from threefold.features.drill.drill_result import DrillCheck
 from threefold.kernel.errors import NotFound
 from threefold.kernel.output.sql_text import setting_list
 from threefold.postgres.binaries import library_folder
-from threefold.recover.server_settings.local_settings import PRELOADS
+from threefold.recover.server_settings.local_settings import OWN_CERTIFICATE, PRELOADS
 from threefold.storage.vault.server_record import ServerRecord
 
 HINT: Final = "move such files into the primary's data folder and take a snapshot; install what this machine lacks"
-_CERTIFICATE: Final = ("ssl_cert_file", "ssl_key_file")
-_TLS_FILES: Final = (*_CERTIFICATE, "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir", "ssl_dh_params_file")
+_TLS_FILES: Final = (
+    "ssl_cert_file",
+    "ssl_key_file",
+    "ssl_ca_file",
+    "ssl_crl_file",
+    "ssl_crl_dir",
+    "ssl_dh_params_file",
+)
 _SEARCH_PATHS: Final = ("dynamic_library_path", "extension_control_path")
 _ON_EVERY_DEBIAN: Final = "ssl-cert-snakeoil"  # the package ssl-cert creates it on each machine
 _UNKNOWN_RULES: Final = "rules are unknown"  # in the heading that recover/server_settings/access_files.py writes
@@ -92,7 +98,6 @@ async def inspect_needs(copy: DrillCopy, rules: AccessRules, record: ServerRecor
     data, settings = copy.server.data_dir, dict(await copy.rows(_SETTINGS))
     links = [each for each in (*data.iterdir(), *data.glob("pg_tblspc/*")) if each.is_symlink()]
     used = [*links, *(Path(name) for (name,) in await copy.rows(_CONFIGURATION) if name)]
-    tls = {name: settings[name] for name in _TLS_FILES if not _is_inside(data / settings[name], data)}
     loaded = [each for name in PRELOADS for each in setting_list(settings[name])]
     libraries = {*loaded, *(each for name in _SEARCH_PATHS for each in settings.get(name, "").split(":"))}
     extensions: dict[str, bool] = {}
@@ -108,7 +113,7 @@ async def inspect_needs(copy: DrillCopy, rules: AccessRules, record: ServerRecor
         replace(rules, known=False) if outdated else rules,
         elsewhere=_is_elsewhere(record),
         configuration_outside=sorted({str(each.resolve()) for each in used if not _is_inside(each, data.parent)}),
-        tls_outside=tls if settings["ssl"] == "on" else None,
+        tls_outside=_unstored_tls(settings, record, data) if settings["ssl"] == "on" else None,
         had_tls=record.value("ssl") == "on",
         key_has_passphrase=bool(record.value("ssl_passphrase_command")),
         libraries_outside=sorted(each for each in libraries if each.startswith("/")),
@@ -117,6 +122,18 @@ async def inspect_needs(copy: DrillCopy, rules: AccessRules, record: ServerRecor
         extensions_missing=sorted(name for name, available in extensions.items() if not available),
         locales=[name for (name,) in await copy.rows(_LOCALES)],
     )
+
+
+def _unstored_tls(settings: Mapping[str, str], record: ServerRecord, data: Path) -> dict[str, str]:
+    """Return the primary's TLS files that no store has, by setting. ``settings`` are those of the copy."""
+    found = {}
+    for name in _TLS_FILES:
+        own = record.value(name)
+        is_stored = any(Path(path).is_relative_to(own) for path in record.client_trust) if own else False
+        is_replaced = settings[name] in {"", OWN_CERTIFICATE} and settings[name] != (own or "")
+        if not is_stored and (is_replaced or not _is_inside(data / settings[name], data)):
+            found[name] = own or name
+    return found
 
 
 def _is_inside(path: Path, folder: Path) -> bool:
@@ -161,11 +178,9 @@ def _tls(needs: Needs) -> Iterator[DrillCheck]:
             detail = f"TLS was on at the primary, and is off on this machine{locked_out}"
             yield DrillCheck(name, False if locked_out else None, detail)
     elif own := {setting: path for setting, path in outside.items() if _ON_EVERY_DEBIAN not in path}:
-        files = " and ".join(own.values())
-        fatal = locked_out and not needs.elsewhere and own.keys() & set(_CERTIFICATE)
-        yield DrillCheck(
-            name, False if fatal else None, f"the copy used {files} of this machine, which no store has{locked_out}"
-        )
+        files = " and ".join(dict.fromkeys(own.values()))
+        detail = f"no store has {files}: clients that check the server's certificate, or have their own, may be refused"
+        yield DrillCheck(name, None, detail)
     elif not outside:
         yield DrillCheck(
             name, passed=True, detail="the copy started with the certificate and the key in its data folder"

@@ -28,6 +28,8 @@ SOCKETS: Final = "unix_socket_directories"
 # with them, while a former primary has these paths on its own machine.
 _FALLBACKS: Final = {
     "ssl": "off",
+    "ssl_cert_file": local_settings.OWN_CERTIFICATE,
+    "ssl_key_file": local_settings.OWN_CERTIFICATE,
     "ssl_ca_file": "",
     "ssl_crl_file": "",
     "ssl_crl_dir": "",
@@ -112,7 +114,9 @@ def fit_to_machine(server: Server) -> None:
     data_dir = server.data_dir
     primary, own = primary_settings(data_dir), read_marker(data_dir).own_settings
     chosen = {
-        name: value for name, value in own.items() if name in _FALLBACKS and primary.get(name) == _FALLBACKS[name]
+        name: value
+        for name, value in own.items()
+        if name in _FALLBACKS and primary.get(name) in {_FALLBACKS[name], local_settings.stored_copy(value)} - {value}
     }
     if chosen:
         machine = inspect_machine(server.binaries, server.account, data_dir)

@@ -124,5 +124,6 @@ def _readable(record: ServerRecord) -> set[str]:
         "hba": record.hba is not None,
         "ident": record.ident is not None,
         "custom": record.known_dotted is None,
+        "trust": record.client_trust,
     }
     return {name for name, found in parts.items() if found}

@@ -6,6 +6,7 @@ fail.
 
 from __future__ import annotations
 
+import asyncio
 import re
 from collections.abc import Collection
 from dataclasses import dataclass, replace
@@ -21,6 +22,7 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.rule_grants import rules_database
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.protect.primary.active_site import RESERVE_SESSION
+from threefold.protect.snapshot.client_trust import read_client_trust
 from threefold.protect.snapshot.database_needs import read_needs
 from threefold.storage.vault.server_record import (
     CONF,
@@ -54,7 +56,9 @@ SELECT DISTINCT ON (lower(name)) name, current_setting(name, true) AS value, sou
 _NAMES: Final = """\
 SELECT lower(name) AS name, pending_restart AND source <> 'command line' AS pending_restart
   FROM pg_settings ORDER BY 1"""
-_LOADED: Final = "SELECT extract(epoch FROM pg_conf_load_time()) AS loaded, current_user::text AS role, version()"
+_LOADED: Final = """\
+SELECT extract(epoch FROM pg_conf_load_time()) AS loaded, current_user::text AS role, version(),
+       inet_client_addr() IS NOT DISTINCT FROM inet_server_addr() AS is_here"""
 _POSITION: Final = """\
 SELECT pg_current_wal_lsn()::text AS lsn, left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline, system_identifier
   FROM pg_control_system()"""
@@ -174,7 +178,7 @@ async def _configuration(dsn: str) -> ServerRecord:
 async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
     """Query the settings, access rules and configuration paths in one session, and return them as a record.
 
-    ``server`` is the row of `_LOADED`: the time of the reload, the role and the version.
+    ``server`` is the row of `_LOADED`: the time of the reload, the role, the version, and whether it runs here.
     """
     paths = {row["name"]: row["value"] or "" for row in await sql.rows(_PATHS)}
     names = await sql.rows(_NAMES)
@@ -198,6 +202,8 @@ async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
         known_dotted=tuple(row["name"] for row in names if "." in row["name"]) if custom is None else None,
         processor=processor[1] if processor else "",
     )
+    if server["is_here"] and record.data_directory:
+        record = replace(record, client_trust=await asyncio.to_thread(read_client_trust, record))
     return replace(record, hba_hidden=hba is None and record.in_folder(paths.get("hba_file", "")) is None)
 
 

@@ -5,7 +5,7 @@ A setting that changes on the primary is noticed by `protect/leader/primary_watc
 `configure.py` writes its settings into the restored files, and `access_files.py` its pg_hba.conf and pg_ident.conf.
 
 `server_files.py` leads through the writing, inspects this machine, and lays the recovery's own values over the result.
-`local_settings.py` decides which settings this machine cannot support.
+`local_settings.py` decides which settings this machine cannot support, and `tls_files.py` replaces TLS files.
 
 `original_server.py` decides whether the recovered server is the successor of the original or an isolated copy.
 `outbound_connections.py` applies that decision, and keeps a copy from connecting to other servers.

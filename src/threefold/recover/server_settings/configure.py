@@ -28,6 +28,7 @@ from threefold.recover.postgresql_conf import (
     yielding_file,
 )
 from threefold.recover.server_settings.access_files import update_access_rules, write_access_rules
+from threefold.recover.server_settings.tls_files import make_certificate, write_client_trust
 from threefold.storage.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules
 
 AUTO_CONF: Final = "postgresql.auto.conf"
@@ -74,6 +75,9 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
     _localize(into, [conf, auto_conf], progress)
     if server is not None:
         _write_settings(into, server, lacking)
+        write_client_trust(into, server)
+    if restored is None:
+        make_certificate(into)
     _remove_operator_settings(into, progress, server)
     unknown = list(_unknown(server, lacking))
     unknown += write_access_rules(into, progress, server, restored or into)
@@ -87,6 +91,8 @@ def update_files(into: Path, progress: Progress, server: ServerRecord) -> None:
     """
     write_durably(into / AUTO_CONF, conf_overrides.without_standby(_text(into / AUTO_CONF)))
     _write_settings(into, server, ())
+    write_client_trust(into, server)
+    make_certificate(into)
     _remove_operator_settings(into, progress, server)
     update_access_rules(into, progress, server)
     _report(progress, server, list(_unknown(server, ())))

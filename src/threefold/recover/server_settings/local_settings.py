@@ -6,6 +6,7 @@ Each change is a `SettingChange` with its reason and is reported to the user. Se
 
 from __future__ import annotations
 
+import posixpath
 import shlex
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
@@ -17,14 +18,7 @@ from threefold.kernel.output.sql_text import setting_list
 PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
 _SOCKET_FOLDERS: Final = ("/var/run/postgresql", "/tmp")  # noqa: S108 - Debian's default and PostgreSQL's own
 _CERTIFICATE_FILES: Final = {"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"}
-_REVOKED: Final = ", so revoked client certificates are accepted"
-_TLS_FILES: Final = {
-    "ssl_ca_file": ", so no client certificate is accepted",
-    "ssl_crl_file": _REVOKED,
-    "ssl_crl_dir": _REVOKED,
-    "ssl_dh_params_file": "",
-    "krb_server_keyfile": "",
-}
+OWN_CERTIFICATE: Final = "threefold-server.pem"  # in the data folder, with its key (tls_files.py)
 DEFAULT_ADDRESSES: Final = {"listen_addresses": "localhost", "port": "5432"}
 _LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 _BUFFERS_SHARE: Final = 4  # a quarter of the memory, as PostgreSQL's documentation advises for a server of its own
@@ -61,27 +55,59 @@ class MachineChecks:
 def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
     """Yield changes for the settings that name files, folders or a group which are unusable on this machine.
 
-    Such a file stayed on the old machine, or was behind a link, which a base backup skips. For example, ssl is switched
-    off if the certificate is missing.
+    Such a file stayed on the old machine, or was behind a link, which a base backup skips. A missing certificate is
+    replaced by `OWN_CERTIFICATE`.
     """
-    if _is_on(settings.get("ssl", "off")):
-        for name, default in _CERTIFICATE_FILES.items():
-            if not machine.readable(file := settings.get(name, default)):
-                why = (
-                    f"cannot read {name} = {file} on this machine, so connections are not encrypted, and hostssl rules"
-                )
-                yield SettingChange("ssl", "off", f"{why} admit no client; copy the file there and set ssl = on")
-                break
-    for name, effect in _TLS_FILES.items():
+    if missing := [file for file in certificate_files(settings) if not machine.readable(file)]:
+        why = (
+            f"cannot read {missing[0]} on this machine, so TLS uses a self-signed certificate. Clients that check it "
+            "(sslmode=verify-ca, verify-full) connect only when you have installed yours"
+        )
+        yield SettingChange("ssl_cert_file", OWN_CERTIFICATE, why)
+        yield SettingChange("ssl_key_file", OWN_CERTIFICATE, "it is the key of that certificate")
+    yield from _client_trust(settings, machine)
+    for name in ("ssl_dh_params_file", "krb_server_keyfile"):
         file = settings.get(name, "")
         if file and not machine.readable(file.removeprefix("FILE:")):
-            yield SettingChange(name, "", f"cannot read {file} on this machine{effect}")
+            yield SettingChange(name, "", f"cannot read {file} on this machine")
     if (group := settings.get("unix_socket_group", "")) and not machine.has_group(group):
         yield SettingChange("unix_socket_group", "", f"this machine has no group {group}")
         yield SettingChange("unix_socket_permissions", "0700", "the group of PostgreSQL's user must not get its access")
     folder = settings.get("log_directory", "log")
     if _is_absolute(folder) and not machine.writable(folder):
         yield SettingChange("log_directory", "log", f"cannot write to {folder} on this machine")
+
+
+def certificate_files(settings: Mapping[str, str]) -> list[str]:
+    """List the paths of the server's certificate and key, if it uses TLS."""
+    if not _is_on(settings.get("ssl", "off")):
+        return []
+    return [settings.get(name, default) for name, default in _CERTIFICATE_FILES.items()]
+
+
+def stored_copy(path: str) -> str:
+    """Return where a recovery puts its copy of an authority or a revocation list, relative to the data folder."""
+    if _is_absolute(path) or ".." in PurePosixPath(path).parts:
+        return "threefold-tls" + posixpath.normpath(f"/{path.lstrip('/')}")
+    return path
+
+
+def _client_trust(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
+    """Yield the changes for missing authorities and revocation lists. Without one of them, no certificate counts."""
+    lost: list[str] = []
+    for name in ("ssl_crl_file", "ssl_crl_dir", "ssl_ca_file"):
+        path = settings.get(name, "")
+        if not path:
+            continue
+        if name == "ssl_ca_file" and lost:
+            yield SettingChange(name, "", f"no client certificate is accepted, because {lost[0]} may revoke it")
+        elif machine.readable(path):
+            continue
+        elif machine.readable(stored_copy(path)):
+            yield SettingChange(name, stored_copy(path), f"it is the stored copy of {path}, which this machine lacks")
+        else:
+            lost.append(path)
+            yield SettingChange(name, "", f"cannot read {path} on this machine, so no client certificate is accepted")
 
 
 def libraries(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:

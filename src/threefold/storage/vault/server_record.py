@@ -168,6 +168,7 @@ class ServerRecord:
     known_dotted: Sequence[str] | None = ()
     processor: str = ""  # as in version(): x86_64, aarch64
     wal_linked: bool = False  # pg_wal is known to be a symbolic link
+    client_trust: Mapping[str, str] = field(default_factory=dict)  # path → the PEM of authorities or revocation lists
     # The following are not stored. A snapshot sets the first, a recovery the others.
     wal_changed: NotStored[float] = 0.0  # a pg_wal that is a folder has been modified at this Unix time or later
     document: NotStored[str] = ""  # the name of the newest document that was considered
