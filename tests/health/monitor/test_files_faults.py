@@ -68,7 +68,7 @@ async def test_no_message_names_a_file(world: World, monkeypatch: pytest.MonkeyP
     await world.after(700)
 
     text = "\n".join(sent)
-    for words in ("7 files open", "7 links", "store 7 files", "the lag exceeds", "threefold status"):
+    for words in ("wait for 7 files", "7 links", "store 7 files", "the lag exceeds", "threefold status"):
         assert words in text
     assert "Lovelace" not in text + node.monitor.not_protecting() + repr(list(node.monitor.samples()))
 

@@ -174,6 +174,11 @@ async def test_an_upload_that_never_returned_is_no_loss_also_after_a_second_reco
     async with _protected() as (here, agent):
         await here.primary.sql(f"CREATE ROLE postgres SUPERUSER LOGIN PASSWORD '{PASSWORD}'")
         await here.primary.sql("INSERT INTO attachments (path) VALUES ('old.pdf')")
+        await attach(here, 2, "erased.jpg", b"passport")
+        await here.primary.sql("DELETE FROM attachments WHERE path = 'erased.jpg'")
+        for name in ("erased.jpg", "saved.pdf"):  # the row of the second one stays
+            (here.home / "uploads" / name).unlink()
+        await here.primary.sql("INSERT INTO customers VALUES (3)")
         await _until_reported(here)
         agent.signal(signal.SIGSTOP)
         (here.home / "uploads/last.pdf").write_text("offer")
@@ -183,6 +188,7 @@ async def test_an_upload_that_never_returned_is_no_loss_also_after_a_second_reco
             patched.setenv("PGPASSWORD", PASSWORD)  # this recovery logs in as the superuser, and the second one cannot
             assert await _disaster(here) == {"old.pdf": "missing-before", "last.pdf": "never-returned"}
         await asyncio.gather(waiting, return_exceptions=True)
+        assert [path.name for path in (here.home / "uploads").iterdir()] == ["saved.pdf"]
 
         await here.primary.sql("SET synchronous_commit = local; DELETE FROM attachments WHERE path = 'old.pdf'")
         await here.protect()

@@ -40,6 +40,7 @@ from threefold.protect.files.restoring.sweep import (
     remove_surplus,
 )
 from threefold.protect.files.sources.folder_source import followed_folders
+from threefold.recover.files.erased_files import leave_out_erased
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors, write_durably
 from threefold.settings.file_paths import marker_of
@@ -449,6 +450,7 @@ class FilesCopy:
             catalogue, _ = await self._read()  # raises during an outage of the stores, so that no file counts as lost
             if catalogue is None:
                 return
+            await leave_out_erased(catalogue, moment)
             restored = await self._compare(catalogue, moment, self._progress)
             if self._full:  # a switch must not go on without files that the stores have
                 raise self._full[0]

@@ -23,6 +23,7 @@ from threefold.protect.applications.known_applications import may_lack_files
 from threefold.protect.components import Components
 from threefold.protect.files.late_restore.outline import outline_of_large_set
 from threefold.protect.files.restoring.hold import RestoreHold, hold_file_of, read_hold, restored_to, write_hold
+from threefold.protect.files.rows.references import ReferencedFolder
 from threefold.protect.files.wiring.files_secrets import all_excluded
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet
 from threefold.recover.files.set_restore import recover_files
@@ -92,6 +93,9 @@ async def files_recovery(
         step = RowsStep(parts, request.data_dir, superuser(), missed.result() if missed.done() else {})
         await step.run(sets, progress)
 
+    async def ask_rows(name: str, folder: ReferencedFolder) -> bool:
+        return await RowsStep(parts, request.data_dir, superuser(), {}).resolve_all(name, folder)
+
     async def run(progress: Progress, on_start: Callable[[FilesOutcome], None]) -> FilesOutcome:
         clock = parts.clock
         began = parts.clock.monotonic()
@@ -117,6 +121,7 @@ async def files_recovery(
                 outlines=outlines,
                 before_later=before_later,
                 check_rows=check_rows,
+                ask_rows=ask_rows,
             )
             held = await asyncio.to_thread(_update_holds, parts.settings, request.data_dir, sets)
         except ThreefoldError as error:

@@ -1,6 +1,7 @@
 """Checks the rows of the recovered database against the restored files, and leaves the result for the files agent.
 
 People wait for this step, so it has a few seconds for all sets together. It never makes a recovery fail.
+Before a restore, the rows also decide which deleted files come back (recover/files/erased_files.py).
 """
 
 from __future__ import annotations
@@ -36,12 +37,13 @@ from threefold.protect.files.wiring.files_rows import row_source
 from threefold.protect.reports.files_beacon import find_agent
 from threefold.recover.files.files_request import RecoveredSet
 from threefold.recover.files.last_saves import LastSaves
-from threefold.recover.files.recovered_rows import CheckedRows, LackEvidence, RowComparison
+from threefold.recover.files.recovered_rows import CheckedRows, LackEvidence, RowComparison, RowVisit
 from threefold.recover.folder.marker import read_marker
 from threefold.settings.sections.files_section import FileSet
 from threefold.storage.stores.store import ObjectStore
 
 _WITHIN_S: Final = 3.0
+_ALL_ROWS_WITHIN_S: Final = 120.0
 _LOGIN: Final = {"connect_timeout": "2", "application_name": "threefold recover"}
 # The database's owner can set each of these for all sessions.
 _SESSION: Final = "SET search_path = pg_catalog; SET ROLE NONE; SET default_transaction_read_only = off"
@@ -89,6 +91,16 @@ class RowsStep:
             found.rows.has_limit = saves is not None and saves.has_limit
             if not marker.isolated:
                 self._remember(found, found.rows)
+
+    async def resolve_all(self, name: str, folder: ReferencedFolder) -> bool:
+        """Let ``folder`` resolve the path of each row of a set, and return whether all rows could be read."""
+        settings = self.parts.settings
+        rows = next((row_source(own, settings) for own in settings.files if own.name == name), None)
+        if rows is None or not postmaster_of(self.data_dir):
+            return False
+        visit = RowVisit(name, rows.references, folder, None, self.parts.clock)
+        await self._compare(visit, rows, _ALL_ROWS_WITHIN_S)
+        return visit.result.is_complete
 
     async def _compare(self, comparison: RowComparison, rows: RowSource, within_s: float) -> None:
         """Compare each database of a set. An error ends that, and is kept in the result."""

@@ -17,20 +17,11 @@ from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import plural
 from threefold.protect.reports.files_beacon import AgentStatus, FilesProblemKind, SetStatus, files_problem
 
-_NEVER_NAMING: Final = frozenset(
-    {
-        FilesProblemKind.TOO_FEW_WATCHES,
-        FilesProblemKind.MASS_CHANGE,
-        FilesProblemKind.ENCRYPTED,
-        FilesProblemKind.ROWS_WITHOUT_FILES,
-        FilesProblemKind.LOOKUP_FAILS,
-    }
-)
+_NEVER_NAMING: Final = frozenset({"too-few-watches", "mass-change", "encrypted", "rows-without-files", "lookup-fails"})
 _COUNTED: Final[dict[str, str]] = {
     FilesProblemKind.ROOT_MISSING: "their folder, or a volume in it, is missing or replaced; the stores keep its files",
     FilesProblemKind.UNREADABLE: "the agent cannot read or may not store {files}",
     FilesProblemKind.LINK_OUT: "what is behind {links} out of the set is not protected",
-    FilesProblemKind.OPEN_FILE: "the application keeps {files} open for writing",
     FilesProblemKind.BUSY_FILE: "saves do not wait for {files} whose content changes all the time",
     FilesProblemKind.FAILING: "an error keeps the agent from storing them",
 }

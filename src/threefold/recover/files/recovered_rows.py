@@ -252,6 +252,15 @@ class RowComparison:
         return found
 
 
+class RowVisit(RowComparison):
+    """Only lets the ``folder`` resolve the path of each row, before the files are restored."""
+
+    def _faults(self, batch: list[Reference], prefix: bytes) -> dict[bytes, ReferenceFault]:
+        for row in batch:
+            self.folder.resolve(row.below(prefix).path)
+        return {}
+
+
 def _with_paths(rows: str, paths: Sequence[bytes]) -> str:
     """Limit a `normalised` query to the rows with one of these paths, if any are given."""
     listed = ", ".join(f"pg_catalog.decode('{each.hex()}', 'hex')" for each in paths)

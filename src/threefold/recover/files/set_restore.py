@@ -9,6 +9,7 @@ and those that differ are set aside first, once. The same holds for a path that 
 point, but there only files with the set's names are set aside.
 
 Each set is first examined for the damage of ransomware, and then gets its last good versions (recover/damage).
+Its erased files stay erased (erased_files.py).
 
 With ``--files-later``, `LaterSets` restores some sets after the application has started. A set can follow the
 application if it is large, and goes to its original path, which was absent or empty. Any other set in the settings is
@@ -48,13 +49,14 @@ from threefold.protect.files.sources.file_source import excluding
 from threefold.protect.files.sources.folder_source import followed_folders
 from threefold.protect.files.sources.mounts import ends_with_container, is_volume, mounted_within
 from threefold.recover.damage.set_examination import SetExamination, examine_sets
+from threefold.recover.files.erased_files import AskRows, leave_out_erased
 from threefold.recover.files.files_request import FilesRequest, RecoveredSet, Reuse
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.durable_writes import disk_errors
 from threefold.recover.folder.marker import PendingFiles, editing_marker, read_marker
 from threefold.recover.reuse.aside_files import aside_folder, inside, set_aside_differing
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.choice import Moment, parse_moment
+from threefold.storage.files.choice import Moment, Why, parse_moment
 from threefold.storage.files.file_version import Kind, microseconds, time_of
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.single_files import open_with_single_copies
@@ -253,6 +255,7 @@ async def recover_files(  # noqa: PLR0913 - options with defaults, given by name
     outlines: Mapping[str, Awaitable[Catalogue | None]] | None = None,
     before_later: Callable[[list[RecoveredSet]], Awaitable[None]] | None = None,
     check_rows: Callable[[list[RecoveredSet], Progress], Awaitable[None]] | None = None,
+    ask_rows: AskRows | None = None,
 ) -> list[RecoveredSet]:
     """Restore the application's files for the moment of the recovered database, and return each set's outcome.
 
@@ -274,7 +277,7 @@ async def recover_files(  # noqa: PLR0913 - options with defaults, given by name
             set_stores = SetStores(stores, keyring, clock, name, note=progress.note)
             return await stack.enter_async_context(open_with_single_copies(set_stores))
 
-        recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue)
+        recovery = _FilesRecovery(request, progress, clock.now(), read_catalogue, ask_rows)
         stack.callback(recovery.later.close)
         # If the application is waiting to start, the sets that it needs come first.
         is_waiting = outlines is not None or recovery.has_later_sets
@@ -309,13 +312,19 @@ class _FilesRecovery:
     """
 
     def __init__(
-        self, request: FilesRequest, progress: Progress, now: datetime, read: Callable[[str], Awaitable[Catalogue]]
+        self,
+        request: FilesRequest,
+        progress: Progress,
+        now: datetime,
+        read: Callable[[str], Awaitable[Catalogue]],
+        ask_rows: AskRows | None,
     ) -> None:
         """Load the state of the files' recovery from the data folder's marker. ``read`` loads a set's catalogue."""
         self._request = request
         self._progress = progress
         self._now = now
         self._read_catalogue = read
+        self._ask_rows = ask_rows
         self._aside = aside_folder(request.data_dir, now) / "files"
         self._compared: set[str] = set()
         self._marker = read_marker(request.data_dir)
@@ -386,7 +395,7 @@ class _FilesRecovery:
         return self._catalogues[found.name]
 
     async def _take_good_versions(self, sets: Sequence[RecoveredSet]) -> None:
-        """Examine these sets, and make the catalogue of a damaged one select the last good versions."""
+        """Examine these sets, and make the catalogue of each select its last good versions, and no erased file."""
         rule = FileVersions(self._record.versions) if self._record.versions else None
         catalogues = [self._catalogues[each.name] for each in sets]
         examined = [
@@ -402,6 +411,7 @@ class _FilesRecovery:
             found.good = await asyncio.to_thread(examination.good_versions)
             if found.good:
                 self._catalogues[found.name].correct(self._moment, found.good.corrections)
+            await leave_out_erased(self._catalogues[found.name], self._moment, found.original, self._ask_rows)
 
     async def _examined_catalogue(self, found: RecoveredSet) -> Catalogue:
         """Return the set's whole list of files, and examine it now if only its outline was read so far."""
@@ -623,8 +633,9 @@ class _FilesRecovery:
 def _selection_digest(catalogue: Catalogue, moment: Moment) -> str:
     """Return a digest of the paths and contents that the set has at this moment. Blocks."""
     digest = hashlib.sha256()
-    for version, _ in catalogue.select(moment):
-        digest.update(b"%b\0%b\0" % (version.path, version.data))
+    for version, why in catalogue.select(moment):
+        if why is not Why.DELETED_SHORTLY_BEFORE:  # the rows decide about those, and can change between two runs
+            digest.update(b"%b\0%b\0" % (version.path, version.data))
     return digest.hexdigest()
 
 

@@ -141,6 +141,11 @@ class Catalogue:
         """Let `select` give these paths another version at this moment, or none, because theirs is damaged."""
         self._corrected = moment, corrections
 
+    def leave_out(self, moment: Moment, paths: Iterable[bytes]) -> None:
+        """Let `select` give none of these paths at this moment, in addition to its earlier corrections."""
+        earlier = self._corrected[1] if self._corrected and self._corrected[0] == moment else {}
+        self.correct(moment, {**earlier, **dict.fromkeys(paths)})
+
     def versions(self, path: bytes) -> list[Version]:
         """Return all versions of a path, oldest first, including those of abandoned histories."""
         return list(map(decode, dict.fromkeys(self.table.records(path))))

@@ -260,6 +260,13 @@ class Lineage:
         fork = self._oldest.limit
         return [each if each.after <= fork else each._replace(after=fork) for each in given] + own
 
+    def inherits_deleted(self, versions: Sequence[Version]) -> bool:
+        """Decide whether a path exists in this history only because it was deleted just before its last recovery."""
+        if self._recovered is None or any(version.line in self.limits for version in versions):
+            return False
+        chosen = self._recovered.choose(versions)
+        return chosen is not None and chosen.why is Why.DELETED_SHORTLY_BEFORE
+
     def surely_inherits(self, run: int, line: int, after: int, before: int, watched: bool) -> bool:
         """Decide quickly whether the last recovery gave a path's only version. After False, `visible` has to decide."""
         origin = self._oldest.origin

@@ -5,6 +5,7 @@ import os
 import pytest
 
 from tests.support.storage.files import keeping, memory_set, stored_contents, write_files
+from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching import inotify_watches
 from threefold.storage.files.catalogue import open_catalogue
 
@@ -47,6 +48,26 @@ async def test_a_further_name_does_not_store_the_others_again(stores, root):
             await running.commit()
     async with open_catalogue(stores) as catalogue:
         assert len(catalogue.versions(b"a")) == 1
+
+
+async def test_a_further_one_of_many_names_does_not_examine_the_others(stores, root, monkeypatch):
+    monkeypatch.setattr(inotify_watches.FileWatches, "add", lambda *_, **__: None)
+    for number in range(60):
+        (root / f"old{number}").hardlink_to(root / "a")
+    searches = []
+    with_inode = StoredFiles.with_inode
+    monkeypatch.setattr(StoredFiles, "with_inode", lambda *given: searches.append(given) or with_inode(*given))
+    async with keeping(stores, root) as running:
+        for number in range(5):
+            (root / f"new{number}").hardlink_to(root / "a")
+            (root / f"old{number}").unlink()
+            await running.commit()
+        assert len(searches) == 1
+
+        (root / "last").hardlink_to(root / "a")
+        (root / "last").write_bytes(b"changed")
+        await running.commit()
+    assert set((await stored_contents(stores)).values()) == {b"changed"}
 
 
 @pytest.mark.parametrize("how", ["a hard link", "a mounted file"])

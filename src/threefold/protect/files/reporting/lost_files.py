@@ -61,14 +61,14 @@ class LostFiles:
                 self._rewritten.add(version.path)
 
     def _add_new(self, version: Version, *, is_known: bool) -> None:
-        content = hash(version.data)
-        if self._deleted[content] and version.size:
+        content = _content_of(version)
+        if self._deleted[content]:
             self._deleted[content] -= 1
             self._deletions -= 1
             self._moved += 1
             return
         self._short_lived = max(self._short_lived - 1, 0)
-        if content in self._deleted_new and version.size:
+        if content in self._deleted_new:
             self._deleted_new.remove(content)
             self._moved += 1
         elif is_known:
@@ -77,7 +77,7 @@ class LostFiles:
             self._arrived[content] = version.path
 
     def _add_deleted(self, version: Version, previous: Version, now_us: int) -> None:
-        content = hash(previous.data)
+        content = _content_of(previous)
         if self._accepted:
             self._accepted -= 1
         elif self._arrived.pop(content, version.path) != version.path:
@@ -118,3 +118,8 @@ class LostFiles:
         elif (found := self.mass_change) and found.found_us == self._window_us:
             has_only_moved = found.files - (self._moved - self._moved_before) < enough
             self.mass_change = found._replace(files=0) if has_only_moved else found
+
+
+def _content_of(version: Version) -> int:
+    """Return the hash by which a moved file is recognised. Empty files differ only by their inodes and times."""
+    return hash(version.data or (version.inode, version.mtime_ns))

@@ -12,7 +12,7 @@ beacon names the largest of them, and the administrator decides (health/rules/fi
 from __future__ import annotations
 
 import heapq
-from collections.abc import Container, Iterator
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
 
 from threefold.kernel.output import words
@@ -146,7 +146,7 @@ class SetObservations:
         if len(self.unreadable) < UNREADABLE_MAX:
             self.unreadable.setdefault(change.path, (change, error.strerror or str(error)))
 
-    def forget_unreadable(self, trees: Container[bytes]) -> None:
+    def forget_unreadable(self, trees: Collection[bytes]) -> None:
         """Forget the unreadable paths in these trees, because a new scan finds those that still are unreadable."""
         for path in [path for path in self.unreadable if is_within(path, trees)]:
             del self.unreadable[path]

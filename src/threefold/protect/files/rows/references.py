@@ -123,21 +123,30 @@ class ReferencedFolder:
 
         Returns None if the path leads out of the set. Raises OSError.
         """
-        root, done, rest, links = os.fsencode(self.root), list[bytes](), self._parts(path), 0
+        done: list[bytes] = []
+        rest = self._parts(path)
+        links = 0
         while rest:
             name = rest.pop(0)
             if name == b"..":
                 if not done or self.follows(b"/".join(done)):
                     return None
                 done.pop()
-            elif not os.path.islink(here := b"/".join([root, *done, name])) or self.follows(here[len(root) + 1 :]):  # noqa: PTH114
+            elif (target := self.link_at(b"/".join([*done, name]))) is None:
                 done.append(name)
             else:
-                target, links = os.readlink(here), links + 1  # noqa: PTH115
+                links += 1
                 if (parts := self._parts(target)) is None or links > _MAX_LINKS:
                     return None
                 done, rest = [] if target.startswith(b"/") else done, parts + rest
         return None if rest is None else b"/".join(done)
+
+    def link_at(self, path: bytes) -> bytes | None:
+        """Return the target of the link at this path of the set, or None if no link is stored there. Raises OSError."""
+        full = os.fsencode(self.root) + b"/" + path
+        if not os.path.islink(full) or self.follows(path):  # noqa: PTH114
+            return None
+        return os.readlink(full)  # noqa: PTH115
 
     def follows(self, path: bytes) -> bool:
         """Decide whether the path is a link that is stored as its target, because the setting `follow` names it.

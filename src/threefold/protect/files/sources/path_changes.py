@@ -5,11 +5,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Final, NamedTuple
 
 from threefold.protect.files.sources.file_source import Stat
-from threefold.storage.files.file_version import shown
+from threefold.storage.files.file_version import shown, sort_key
 from threefold.storage.files.set_objects import Unstored
 
 ENTRY_FILES: Final = 5000  # changes in one entry of the journal
@@ -110,9 +110,11 @@ class Noticed:
     def outermost_trees(self) -> dict[bytes, Stamp]:
         """Return the trees that are not inside another one, each with the earliest stamp of the trees inside it."""
         found: dict[bytes, Stamp] = {}
-        for path, stamp in sorted(self.trees.items()):
-            top = next((each for each in ancestors(path) if each in found), path)
-            found[top] = min(stamp, found.get(top, stamp))
+        top = b""
+        for path in sorted(self.trees, key=sort_key):
+            if not (found and is_within(path, {top})):
+                top = path
+            found[top] = min(self.trees[path], found.get(top, self.trees[path]))
         return found
 
     def _limit(self) -> None:
@@ -129,8 +131,10 @@ def ancestors(path: bytes) -> Iterable[bytes]:
         yield path
 
 
-def is_within(path: bytes, trees: Container[bytes]) -> bool:
-    """Return whether a path is one of ``trees``, or is below one of them."""
+def is_within(path: bytes, trees: Collection[bytes]) -> bool:
+    """Return whether a path is one of ``trees``, or is below one of them. It tries whichever are fewer."""
+    if len(trees) < path.count(b"/"):
+        return any(not tree or path == tree or path.startswith(tree + b"/") for tree in tuple(trees))
     return path in trees or any(each in trees for each in ancestors(path))
 
 

@@ -221,7 +221,12 @@ class Absence:
     def _missing_share(self, path: bytes) -> float:
         """Estimate which share of the stored files below a place is missing, from 0 to 1, by the first `_SAMPLE`."""
         sample = [each for each in islice(self._stored.files(path), _SAMPLE) if not self._folder.excluded(each)]
-        return sum(self._stat(each) is None and not self.awaited.keeps(each) for each in sample) / max(len(sample), 1)
+        gone = (path for path in sample if self._stat(path) is None)
+        return sum(map(self._is_expected, gone)) / max(len(sample), 1)
+
+    def _is_expected(self, path: bytes) -> bool:
+        """Decide whether a stored file must be in the folder: no restore has yet to bring it, or has left it out."""
+        return not (self.awaited.keeps(path) or self._stored.may_be_erased(path))
 
     def _missing(self, place: bytes, seen_us: int, walk: Walk) -> Iterator[bytes]:
         """Yield the missing files of a place that were stored before it got its present identity at ``seen_us``.
@@ -235,7 +240,7 @@ class Absence:
         for path, found in self._stored.differences(place, walk(place), NO_LIMIT):
             version = None if found or self._folder.excluded(path) else self._stored.current(path)
             is_old_file = version is not None and version.kind is not Kind.FOLDER and version.changed_us <= seen_us
-            if is_old_file and not self.awaited.keeps(path):
+            if is_old_file and self._is_expected(path):
                 yield path
 
     def _is_there(self, path: bytes) -> bool:

@@ -8,7 +8,7 @@ moved, or its volume is mounted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -172,7 +172,7 @@ class Batch:
         )
         return stale
 
-    def within(self, trees: Container[bytes]) -> list[PathChange]:
+    def within(self, trees: Collection[bytes]) -> list[PathChange]:
         """Return the changes whose new versions this batch already has at or below one of these trees."""
         return [each.change for path, each in self.reads.items() if is_within(path, trees)]
 
@@ -246,7 +246,7 @@ class Batch:
         if trusted is None or _without_origin(version) != _without_origin(trusted):
             if first:  # its stamp is the earlier one, and a stamp must never be too high
                 change = first.change
-            folders = self._times_above(change)
+            folders = self._times_above(change) if stat.ctime_ns else ()
             self.reads[change.path] = PathRead(
                 change=change,
                 version=version,

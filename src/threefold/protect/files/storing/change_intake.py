@@ -27,6 +27,7 @@ from threefold.storage.files.file_version import Kind, Version
 from threefold.storage.files.version_table import Scratch
 
 _ADDED_AT_ONCE: Final = 50
+_MANY_NAMES: Final = 50  # of one file
 # Deletions come last, so that the chunks of a file that has moved need no upload.
 _SCHEMA: Final = """
 CREATE TABLE changes (gone, path BLOB, after, at, watched, since, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
@@ -124,6 +125,12 @@ class ChangeBacklog(Scratch):
 
 def _change_in(row: Sequence[Any]) -> PathChange:
     return PathChange(row[1], Stamp(row[2], row[3], bool(row[4]), row[5]), *row[6:])
+
+
+def _has_content_of(found: Stat | OSError | None, version: Version) -> bool:
+    """Decide whether a path has the file of a stored version, with the same size and mtime."""
+    stored = version.inode, version.size, version.mtime_ns
+    return isinstance(found, Stat) and (found.inode, found.size, found.mtime_ns) == stored
 
 
 def _up_to(rows: Sequence[Any], size: int) -> Sequence[Any]:
@@ -280,13 +287,23 @@ class Intake:
 
         ``in_place`` says that the file was changed under one name, so all its names count. Otherwise the size or the
         mtime must differ: a new or a removed name changes only the ctime.
+
+        If a file's many names are all up to date, one of them is kept as a witness for the next time.
         """
-        for other in self.stored.with_inode(inode):
-            if other.path in known:
-                continue
+        witness = self.stored.witnesses.pop(inode, None)
+        if witness and not in_place and _has_content_of(self._stat(witness.path), witness):
+            self.stored.witnesses[inode] = witness
+            return
+        others = [other for other in self.stored.with_inode(inode) if other.path not in known]
+        unchanged = []
+        for other in others:
             now = self._stat(other.path)
-            if isinstance(now, Stat) and (in_place or (now.size, now.mtime_ns) != (other.size, other.mtime_ns)):
+            if _has_content_of(now, other) and not in_place:
+                unchanged.append(other)
+            elif isinstance(now, Stat):
                 yield other.path, now
+        if len(unchanged) == len(others) > _MANY_NAMES:
+            self.stored.witnesses[inode] = others[len(others) // 2]  # names tend to go from one end on
 
     def _scan(self, tree: bytes) -> Iterator[Found]:
         """Walk a tree of the source until the comparison is cancelled, with a folder's regular files in groups."""

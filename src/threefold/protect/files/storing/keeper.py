@@ -233,7 +233,7 @@ class Keeper:
                 while self._scanned and (self._round or self._observer.noticed):
                     await self._clock.sleep(_TICK_S / 10)
                 if self._scanned and self._recorder is not None:
-                    await self._recorder.record_stop(self._progress)
+                    await self._recorder.record_progress(self._progress, stopped=True)
 
     def status(self) -> SetStatus:
         """Return the set's part of the agent's beacon: its figures, its backlog and its problems."""

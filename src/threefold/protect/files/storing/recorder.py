@@ -33,7 +33,7 @@ from threefold.protect.files.storing.stored import StoredFiles
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
 from threefold.storage.files import set_keys
 from threefold.storage.files.catalogue import Catalogue, LostListError
-from threefold.storage.files.choice import Lineage, Moment, new_branch
+from threefold.storage.files.choice import NO_LIMIT, SHORTLY_US, Lineage, Moment, new_branch
 from threefold.storage.files.compaction import compact
 from threefold.storage.files.file_version import Kind, Version, decode, encode
 from threefold.storage.files.journal_writer import JournalWriter, begin_run
@@ -119,6 +119,7 @@ class JournalRecorder:
         self._sent_at: deque[tuple[int, float]] = deque()
         self._entries = catalogue.entries
         self._bytes = 0
+        self._proof_due_us = NO_LIMIT  # see `record_gaps`
         self._compaction: asyncio.Task[None] | None = None
 
     @property
@@ -224,8 +225,15 @@ class JournalRecorder:
         await self.writer.wait_for_slots(self.writer.sent)
 
     async def record_gaps(self, progress: Callable[[], SetProgress]) -> None:
-        """Send an entry without files if the gaps, or the paths that the stores lack, differ from the journal's."""
-        if progress().unstored != self._unstored or self.gaps.has_news:
+        """Send an entry without files if the gaps, or the paths that the stores lack, differ from the journal's.
+
+        An entry also follows a minute after the last deletion. It proves to a recovery that the site has lived on, so
+        that no row can have been about to be deleted with the file (recover/files/erased_files.py).
+        """
+        if progress().known_us > self._proof_due_us:
+            self._proof_due_us = NO_LIMIT
+            await self.record_progress(progress)
+        elif progress().unstored != self._unstored or self.gaps.has_news:
             await self.writer.wait_for_room()
             self._send(JournalEntry(completeness=(self.completeness,), unstored=progress().unstored))
 
@@ -237,15 +245,15 @@ class JournalRecorder:
             self._send(JournalEntry(completeness=(self.completeness,), unstored=self._unstored, parents=parents))
             self._parents = parents
 
-    async def record_stop(self, progress: Callable[[], SetProgress]) -> None:
-        """Store the position and the time at which the agent ends, and wait until that entry is on two stores.
+    async def record_progress(self, progress: Callable[[], SetProgress], *, stopped: bool = False) -> None:
+        """Store the position and the time up to which the set is stored, and wait until that entry is on two stores.
 
-        The next run's scan finds the later changes.
+        With ``stopped``, the agent ends there, and the next run's scan finds the later changes.
         """
         await self.writer.wait_for_room()
         up_to, pending, known_us, unstored = progress()
         now = Completeness(self.completeness.line, up_to, pending)
-        self._send(JournalEntry(completeness=(now,), unstored=unstored, known_us=known_us, stopped=True))
+        self._send(JournalEntry(completeness=(now,), unstored=unstored, known_us=known_us, stopped=stopped))
         await self.writer.wait_for_slots(self.writer.sent)
 
     def _send(self, entry: JournalEntry, own_pack: bytes = b"", packer: Packer | None = None) -> None:
@@ -318,7 +326,9 @@ class JournalRecorder:
         for read, version in zip(reads, versions, strict=True):
             has_returned = self.stored.has_returned(version, read.previous)
             if read.previous and not version.watched and version.kind is Kind.DELETED:
-                has_returned = self.gaps.may_be_left_out(read.previous)
+                has_returned = self.gaps.may_be_left_out(read.previous) or self.stored.may_be_erased(version.path)
+            if version.kind is Kind.DELETED:
+                self._proof_due_us = now_us + SHORTLY_US
             self._condition.stored(
                 version, read.previous, now_us, moved=bool(read.reused), appended=read.appended, returned=has_returned
             )

@@ -36,6 +36,7 @@ class StoredFiles:
         the stores may have lost content, so only what this run has stored counts as present.
         """
         self.takes_attributes: bool | None = None
+        self.witnesses: dict[int, Version] = {}  # by inode (change_intake.py)
         self._trusted = trusted
         self._run = run
         self._table = table
@@ -74,6 +75,10 @@ class StoredFiles:
             return False
         is_changed = version.kind is Kind.FILE and (previous is None or previous.data != version.data)
         return is_changed and any(each.data == version.data for each in self.versions(version.path))
+
+    def may_be_erased(self, path: bytes) -> bool:
+        """Decide whether a recovery may have left a stored file out, because it was deleted just before its moment."""
+        return self._lineage is not None and self._lineage.inherits_deleted(self.versions(path))
 
     def files(self, tree: bytes) -> Iterator[bytes]:
         """Return the paths of the stored regular files at and below a path, in tree order."""
