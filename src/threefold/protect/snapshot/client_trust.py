@@ -18,7 +18,7 @@ _PUBLIC: Final = re.compile(r"-----BEGIN ((?:TRUSTED )?CERTIFICATE|X509 CRL)----
 
 def read_client_trust(record: ServerRecord) -> dict[str, str]:
     """Return the content of each readable file by its path in the settings. Of a folder, it has all files or none."""
-    found = {}
+    found: dict[str, str] = {}
     data = Path(record.data_directory)
     for setting in ("ssl_ca_file", "ssl_crl_file", "ssl_crl_dir"):
         if not (path := record.value(setting)):
