@@ -19,6 +19,7 @@ from threefold.kernel.errors import BadInput
 CRM_PACKAGE: Final = "threefold_crm"
 CRM_INSTALL_HINT: Final = "use an installation with the CRM: `pip install .`, or the image that is built without CRM=no"
 DEBIAN_HOME: Final = Path("/usr/lib/threefold")
+ROOT_JOBS: Final = "THREEFOLD_ROOT_JOBS"  # in the unit of a console's pages: the socket of its jobs that need root
 TARGETS_VARIABLE: Final = "THREEFOLD_METRICS_TARGETS"  # each unit sets it to its state folder with this suffix:
 TARGETS_SUFFIX: Final = "-metrics"
 _MARKER: Final = "THREEFOLD_VERSION"  # a file beside the folder of a package's Python
@@ -144,3 +145,8 @@ def require_crm(purpose: str, alternative: str = "") -> None:
     if not has_crm():
         hint = f"{alternative}, or {CRM_INSTALL_HINT}" if alternative else CRM_INSTALL_HINT
         raise BadInput(f"{purpose} needs the included CRM, which is not installed", hint=hint)
+
+
+def job_may_write(folder: Path) -> bool:
+    """Decide whether this process can create files in the folder. A console's pages leave that to root's job."""
+    return ROOT_JOBS in os.environ or os.access(folder, os.W_OK | os.X_OK)

@@ -22,6 +22,7 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import Any, Final
@@ -76,12 +77,23 @@ class ServerAccount:
     def popen(self) -> dict[str, Any]:
         """Return the arguments for `subprocess` that run a child process as this user, with the user's groups.
 
-        They are empty unless this process is root. The groups matter: Debian's TLS keys are readable for a group that
-        postgres is in.
+        They are empty if the child has the same rights as this process. The groups matter: Debian's TLS keys are
+        readable for a group that postgres is in.
         """
         if os.geteuid() != 0:
-            return {}
+            return _without_capabilities()
         return {"user": self.uid, "group": self.gid, "extra_groups": os.getgrouplist(self.name, self.gid)}
+
+
+def _without_capabilities() -> dict[str, Any]:
+    """Return the arguments for `subprocess` that keep the capabilities of a service from its child."""
+    status = Path("/proc/self/status")
+    if not (status.exists() and re.search(rb"CapAmb:\s0*[1-9a-f]", status.read_bytes())):
+        return {}
+    import ctypes  # noqa: PLC0415 - it costs memory, and most processes do not need it
+
+    clear_ambient = map(ctypes.c_ulong, (47, 4, 0, 0, 0))  # PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL
+    return {"preexec_fn": partial(ctypes.CDLL(None).prctl, *clear_ambient)}
 
 
 def account(setting: str | None = None) -> ServerAccount:

@@ -219,7 +219,7 @@ def test_a_folder_runs_where_it_is_as_its_owner_and_keeps_its_name(systems: Syst
     (systems.folder / "crm.env").rename(home / "threefold.env")
     servers = {unit.partition("@")[0] for unit in systems.changes(str(home)) if unit.endswith(".service")}
     assert {f"threefold-{role}" for role in ("guard", "watch", "stores-S0", "stores-S2", "protect-bridge")} < servers
-    assert systems.values("protect@crm", "User") == [home.owner()]
+    assert systems.values("protect@crm", "User") == [home.owner().replace("root", "threefold")]
     assert systems.values("protect@crm", "ExecStart")[-1] == str(home / "threefold.toml")
     assert f"-{home}/disk1" in systems.values("stores-S1@crm", "ReadWritePaths")
     assert f"-{home}/disk0" not in systems.values("stores-S1@crm", "ReadWritePaths")

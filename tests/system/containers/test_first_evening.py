@@ -53,13 +53,17 @@ def test_the_five_pages_bring_a_lost_application_back(net: Network) -> None:
     crm = company.server.start_application()
     company.install()
     _protect(company)
+    _check_users(company.server)
     _correct_earlier_units(company.server)
+    _leave_root(company.server, crm)
     _be_alerted(company, crm)
+    company.server.root("systemctl is-active threefold-watch@crm")
     run_jobs(company.server)
     _rehearse(company)
     use_the_console(before := ConsoleOperator(company.server), crm)
     new = _new_machine(company, crm)
     _recover(company, crm, new)
+    _check_users(new)
     switch_and_recover(after := ConsoleOperator(new), crm, "postgresql@17-crm")
     assert before.done | after.done == set(ACTIONS)
     logins = company.rented["one"].root("journalctl --unit ssh")
@@ -109,6 +113,22 @@ def _correct_earlier_units(server: BareMachine) -> None:
     server.enter(remedy.split("`")[1])
     assert _drill_unit(server) == (True, True)
     assert "units-outdated" not in server.user("sudo threefold status --json || true")
+
+
+def _check_users(server: BareMachine) -> None:
+    """Of the processes that stay, root has only the one that starts the console's drills and recoveries."""
+    (of_root,) = server.root("pgrep --list-full --euid root --full 'python.* -m [t]hreefold'").splitlines()
+    assert "root_jobs" in of_root
+    server.root("pgrep --euid threefold --full '[t]hreefold console'")
+
+
+def _leave_root(server: BareMachine, crm: Ledger) -> None:
+    """Take the changelog's step for services of root, during uploads."""
+    server.root("pgrep --euid root --full '[t]hreefold protect'; chown -R root: /home/alice/dr")
+    with crm.uploading():
+        server.enter("sudo threefold service install dr --user threefold")
+    server.wait_until_protected()
+    _check_users(server)
 
 
 def _upgrade_the_package(server: BareMachine) -> None:

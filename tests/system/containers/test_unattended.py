@@ -186,7 +186,7 @@ def test_with_forever_nothing_is_confirmed_without_two_stores(here: Machine) -> 
 
 
 def test_services_take_over_from_up_and_leaving_removes_them(here: Machine) -> None:
-    """With local stores, which move one at a time, and with the rights of root, who has run `up`."""
+    """With local stores, which move one at a time, and for a folder in which root has run `up`."""
     here.user(f"{INSTALL}threefold init dr --database postgresql://crm@localhost/crm --files /srv/uploads")
     rules = here.root("cat /var/lib/postgresql/data/pg_hba.conf")
     here.root(f"systemd-run --unit=terminal /home/{USER}/.venv/bin/threefold up /home/{USER}/dr --admin postgres")
@@ -194,7 +194,7 @@ def test_services_take_over_from_up_and_leaving_removes_them(here: Machine) -> N
     with here.uploading():
         print(output := here.user("sudo ~/.venv/bin/threefold service install ./dr --verbose"))
         assert "moving store S3 to its service" in output
-        assert "The services run as root" in output
+        assert "The services run as threefold" in output
         assert not missing(commands("docs/howto/run-as-a-service.md")[0].output, output)
         here.wait_for("journalctl -u terminal | grep 'The services take over'")
         pids = [here.pid(unit) for unit in (PROTECT, FILES)]

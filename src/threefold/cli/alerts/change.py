@@ -8,7 +8,6 @@ from __future__ import annotations
 import shlex
 import subprocess
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from rich.markup import escape
@@ -54,11 +53,15 @@ def apply_receivers(before: Settings, settings: Settings, chosen: Unattended, ou
     if any(str(each).startswith("env:") for each in chosen.alerts_keys().values()):
         return [state, "First give the variable to the services:", install, *restart_lines(settings)]
     roles = {unit.role for unit in units_of(folder)}
-    if _may_interrupt(settings, roles):
-        return left
-    lines = ["The services were restarted, and use the change."] if _restart(folder, output) else left
-    if "alerts" not in before.model_fields_set and ProcessRole.WATCH not in roles:
-        lines += ["To also get alerts about mass changes:", install]
+    lines = left
+    if not _may_interrupt(settings, roles):
+        output.note("restarting the services, one at a time")
+        if _change_services("restart", str(folder)):
+            lines = ["The services were restarted, and use the change."]
+    if roles.isdisjoint({ProcessRole.WATCH, ProcessRole.UP}):  # `up` starts the watcher itself
+        if _change_services("install", str(folder), "--role", ProcessRole.WATCH):
+            return [*lines, "Mass changes are watched from now on."]
+        return [*lines, "To also get alerts about mass changes:", install]
     return lines
 
 
@@ -70,13 +73,12 @@ def _may_interrupt(settings: Settings, roles: set[ProcessRole]) -> bool:
     return not has_bridge or bool(guard_files(settings).going_on(SystemClock().now()))
 
 
-def _restart(folder: Path, output: Output) -> bool:
-    """Run `threefold service restart`, during which commits continue. Returns whether it has succeeded."""
+def _change_services(*arguments: str) -> bool:
+    """Run `threefold service ARGUMENTS` as root, and return whether it has succeeded."""
     try:
-        command = as_root(["service", "restart", str(folder), "--quiet"])
+        command = as_root(["service", *arguments, "--quiet"])
     except BadInput:
         return False
-    output.note("restarting the services, one at a time")
     return subprocess.run(command, stdout=subprocess.DEVNULL, check=False).returncode == 0  # it prints its own error
 
 

@@ -236,7 +236,7 @@ class DayAfter:
         shutil.rmtree(self._keys, ignore_errors=True)  # both folders have them now
         self._at_end.close()
         config = folder / local_files.SETTINGS
-        SecretQuestions(config, Dialogue(), self._output).for_settings()
+        SecretQuestions(config, self._dialogue, self._output).for_settings()
         settings = load(config)
         sheet = write_sheet(settings, server, SystemClock().now())
         file = recovery_file_for(settings, config, self._output)

@@ -10,6 +10,7 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -25,13 +26,20 @@ from threefold.host.systemd import install
 from threefold.host.systemd.account import run_threefold
 from threefold.host.systemd.folder_services import user_for
 from threefold.host.systemd.install import Installation, obsolete_units, refuse_name_of_another
+from threefold.host.systemd.least_rights import divided, stands_in_for_root
 from threefold.host.systemd.shell_variables import keep_variables, key_warnings, missing_variables
 from threefold.host.systemd.sudo import become_root
 from threefold.host.systemd.system_services import system_services
 from threefold.host.systemd.system_settings import SystemSettings, read_folder
-from threefold.host.systemd.take_over import await_firewalls, check_hand_over, start_services, up_to_replace
+from threefold.host.systemd.take_over import (
+    await_firewalls,
+    check_hand_over,
+    check_new_user,
+    start_services,
+    up_to_replace,
+)
 from threefold.host.systemd.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.host.systemd.units import Runtime, Service
+from threefold.host.systemd.units import SERVICE_USER, Runtime, Service
 from threefold.host.up.file_agents import agent_names, local_agents
 from threefold.kernel import local_files
 from threefold.kernel.clock import SystemClock
@@ -86,7 +94,11 @@ def install_folder(folder: Path, roles: Sequence[ProcessRole], given: InstallOpt
     check = _next_command(home, given)
     if not (given.dry_run or given.unit_dir):
         note_in_use(home.config)  # the services cannot write to a home folder
-    install_services(services, given, check=check, user=user_for(home), of_up=of_up, obsolete=obsolete)
+    runtime = _runtime(given, given.user or user_for(home))
+    if stands_in_for_root(home, runtime.user):
+        runtime = replace(runtime, for_root=True)
+        services = list(divided(services, runtime, home))
+    install_services(services, given, check=check, runtime=runtime, of_up=of_up, obsolete=obsolete)
 
 
 def _with_shell_variables(folder: Path, given: InstallOptions) -> SystemSettings:
@@ -95,7 +107,9 @@ def _with_shell_variables(folder: Path, given: InstallOptions) -> SystemSettings
     system = read_folder(folder, missing)
     assert isinstance(system.settings, Settings)  # noqa: S101 - `read_folder` reads no other kind
     if missing and not given.dry_run:
-        keep_variables(system.environment_file, missing, given.user or user_for(Home(folder, system.settings)))
+        home = Home(folder, system.settings)
+        user = given.user or user_for(home)
+        keep_variables(system.environment_file, missing, "root" if stands_in_for_root(home, user) else user)
     if missing:
         verb = "would keep" if given.dry_run else "kept"
         given.output.note(f"{verb} for the services, in {system.environment_file}: {', '.join(sorted(missing))}")
@@ -120,16 +134,16 @@ def install_services(
     *,
     check: str,
     first: Sequence[str] = (),
-    user: str = "threefold",
+    runtime: Runtime | None = None,
     of_up: Path | None = None,
     obsolete: Sequence[str] = (),
 ) -> None:
     """Install the services, and print the result, which ends with the command ``check``.
 
-    ``first``: a command that the user of the services runs before they start. ``user``: the default of --user.
+    ``first``: a command that the user of the services runs before they start.
     ``of_up``: the folder whose running `threefold up` the services replace. ``obsolete``: units to remove.
     """
-    runtime = _runtime(given, given.user or user)
+    runtime = runtime or _runtime(given, given.user or SERVICE_USER)
     output, plan = given.output, install.plan_installation(services, runtime, given.unit_dir or SYSTEM_UNITS, obsolete)
     started = False
     if given.dry_run:
@@ -158,7 +172,7 @@ def install_services(
 def _runtime(given: UnitOptions, user: str) -> Runtime:
     if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", user):
         raise BadInput(f"invalid user name {user!r}", hint="use letters, digits and hyphens: --user threefold")
-    default = Path("/var/lib", "threefold" if user == "threefold" else f"threefold-{user}")
+    default = Path("/var/lib", "threefold" if user == SERVICE_USER else f"threefold-{user}")
     return Runtime(lasting_python(), user, (given.state_dir or default).resolve(), given.log.value)
 
 
@@ -172,6 +186,7 @@ def _install(plan: Installation, output: Output, first: Sequence[str], of_up: Pa
     if of_up and start and systemd_runs():
         execute(await_firewalls(of_up), output)
         check_hand_over(of_up, plan)
+    check_new_user(plan)
     install.write_units(plan)
     if start and not systemd_runs():
         output.warn("systemd is not running: the services are enabled, but not started")

@@ -26,7 +26,8 @@ class UnitOptions(Options):
         str | None,
         typer.Option(
             "--user",
-            help="The user of the services, created if it is missing. Default: threefold, or the owner of DIR.",
+            help="The user of the services, created if it is missing. Default: threefold, or the owner of DIR "
+            "unless that is root.",
             metavar="NAME",
         ),
     ] = None

@@ -76,7 +76,7 @@ def _systems(units: Sequence[InstalledUnit]) -> dict[Path, str]:
             files = [Path(words[words.index("--config") + 1])]
         else:
             files = [file for name, file in system_files().items() if unit.system in {name, None}]
-        found |= {file.resolve(): unit.user for file in files}
+        found |= {file.resolve(): unit.folder_user for file in files}
     return found
 
 

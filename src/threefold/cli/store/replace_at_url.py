@@ -285,7 +285,8 @@ class _Replacement:
     def _owner(self) -> Owner | None:
         """Return the user of the services, or else the owner of the master key: the settings can belong to root."""
         for unit in installed_units(SYSTEM_UNITS):
-            if unit.config and unit.config.resolve() == self._config.resolve() and (user := find_account(unit.user)):
+            is_ours = unit.config is not None and unit.config.resolve() == self._config.resolve()
+            if is_ours and unit.folder_user != "root" and (user := find_account(unit.user)):
                 return Owner(user.uid, user.gid)
         kind, _, master = self._settings.keys.master.partition(":")
         return owner_of(self._settings.path(Path(master))) if kind == "file" else None

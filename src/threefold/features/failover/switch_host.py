@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import socket
 from contextlib import suppress
 from pathlib import Path
 
 from threefold.kernel.disk.file_lock import is_locked
-from threefold.kernel.installation import in_image
+from threefold.kernel.installation import in_image, job_may_write
 from threefold.protect.components import agent_lock
 from threefold.recover.folder.destination import existing_parent
 from threefold.recover.folder.marker import read_marker
@@ -36,7 +35,7 @@ def why_not_here(site: Site, *, promoting: bool = False) -> str:
     if not _is_own_address(site.listen.rpartition(":")[0].strip("[]")):
         return f"the address of {site.name}, `{site.listen}`, does not belong to this machine"
     try:
-        if not os.access(parent := existing_parent(folder.parent), os.W_OK | os.X_OK):
+        if not job_may_write(parent := existing_parent(folder.parent)):
             return f"`{parent}` cannot be written, and a switch keeps its lock and its log next to the data folder"
         if promoting:
             return "" if (folder / "PG_VERSION").exists() else f"the standby of {site.name} is on another machine"

@@ -1,6 +1,6 @@
 """The user of the services: creates it and its folders, and tests as that user what the services need.
 
-The owner and mode of an existing file are never changed. An error names the command that does so.
+The owner of an existing file changes only as least_rights.py says. Otherwise an error names the command that does so.
 """
 
 from __future__ import annotations
@@ -20,6 +20,8 @@ from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.output.user_shell import SYSTEM_PATH
 from threefold.postgres.binaries import ServerAccount
 
+_READ_ALL = "--init-groups --inh-caps=+dac_read_search --ambient-caps=+dac_read_search --securebits=+no_setuid_fixup"
+
 
 def find_account(name: str) -> ServerAccount | None:
     try:
@@ -27,6 +29,15 @@ def find_account(name: str) -> ServerAccount | None:
     except KeyError:
         return None
     return ServerAccount(name, entry.pw_uid, entry.pw_gid)
+
+
+class _ReadingAccount(ServerAccount):
+    """The user of services that may read all files."""
+
+
+def with_rights(account: ServerAccount, runtime: Runtime) -> ServerAccount:
+    """Return the account with which the tests of this module have the rights of the services."""
+    return _ReadingAccount(account.name, account.uid, account.gid) if runtime.for_root else account
 
 
 def create_account(runtime: Runtime) -> ServerAccount:
@@ -60,7 +71,7 @@ def create_paths(paths: dict[Path, bool], runtime: Runtime, account: ServerAccou
                 path.mkdir(mode=0o700)
                 if runtime.targets_dir.is_relative_to(path):
                     path.chmod(0o755)
-                elif account.uid == 0:  # root starts the copy of a drill below it, as PostgreSQL's user
+                elif account.uid == 0 or runtime.for_root:  # root may start PostgreSQL below it, as another user
                     path.chmod(0o711)
             else:
                 path.touch(mode=0o600, exist_ok=False)
@@ -74,7 +85,7 @@ def check_program(runtime: Runtime, account: ServerAccount) -> None:
 
     Raises BadInput, typically for a Python or a virtual environment in another user's home folder.
     """
-    if problem := run_threefold(runtime, account, "protect", "--help"):
+    if problem := run_threefold(runtime, with_rights(account, runtime), "protect", "--help"):
         raise BadInput(
             f"the user {runtime.user} cannot run {runtime.python}: {problem}",
             hint="install Threefold where all users can read it, as a package (docs/howto/install.md) or with: "
@@ -98,7 +109,8 @@ def run_trial(services: Sequence[Service], runtime: Runtime, *arguments: str) ->
     for file in service.environment_files:
         variables |= read_variables(file, for_systemd=True)
     command = [str(runtime.python), "-P", "-m", "threefold.service.trial", *arguments]
-    return _failure(command, find_account(runtime.user), variables)
+    account = find_account(runtime.user)
+    return _failure(command, account and with_rights(account, runtime), variables)
 
 
 def check_access(services: Sequence[Service], runtime: Runtime, account: ServerAccount) -> None:
@@ -106,9 +118,14 @@ def check_access(services: Sequence[Service], runtime: Runtime, account: ServerA
 
     Raises BadInput with all paths that the user cannot read, else with one that it cannot write.
     """
+    account = with_rights(account, runtime)
+    services = [service for service in services if not service.as_root]
     check_reads(sorted({path for each in services for path in each.reads}), account)
     writes = {path for each in services for path in (*each.folders, *each.files, *each.data_dirs, *each.disks)}
-    for path in sorted({runtime.state_dir, runtime.temporary_dir, runtime.targets_dir, *writes}):
+    owned = {path for service in services for path in service.owned}
+    writes = {path for path in writes if path.resolve() not in owned}
+    writes |= set() if runtime.for_root else {runtime.state_dir}  # root's `up` may have made it
+    for path in sorted({runtime.temporary_dir, runtime.targets_dir, *writes}):
         if _closed_parents(path, account) or (os.path.lexists(path) and not _may(account, "-w", path)):
             raise BadInput(
                 f"the user {account.name} cannot write to {path}",
@@ -144,6 +161,9 @@ def _may(account: ServerAccount, right: str, path: Path) -> bool:
 
 
 def _failure(command: list[str], account: ServerAccount | None, variables: Mapping[str, str] | None = None) -> str:
+    if isinstance(account, _ReadingAccount):
+        command = ["setpriv", f"--reuid={account.uid}", f"--regid={account.gid}", *_READ_ALL.split(), *command]
+        account = None
     try:
         done = subprocess.run(
             command,

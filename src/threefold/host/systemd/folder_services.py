@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Final
 
 from threefold.host.process_table import ProcessRole
+from threefold.host.systemd.least_rights import can_leave_root
 from threefold.host.systemd.systemctl import unit_states
 from threefold.host.systemd.unit_folder import units_of
+from threefold.host.systemd.units import SERVICE_USER
 from threefold.kernel import local_files
 from threefold.kernel.errors import BadInput
 from threefold.settings.home import Home
@@ -46,14 +48,16 @@ def stopped_services(folder: Path) -> list[str]:
 
 
 def user_for(home: Home) -> str:
-    """Choose the user who can use the folder as it is, so that no owner has to change. Raises BadInput.
+    """Choose the user of the folder's services. Raises BadInput.
 
-    That is the user of the installed services, or else the folder's owner. If root has run `threefold up` there, some
-    files belong to root, and so the services run as root.
+    That is the user of the installed services, or else the folder's owner. If root has made the folder or has run
+    `threefold up` there, the user threefold stands in for root.
     """
-    if units := [unit for unit in units_of(home.folder) if unit.user]:
-        return units[0].user
-    uid = 0 if 0 in set(_owners(home)) else home.config.stat().st_uid
+    if users := [unit.user for unit in units_of(home.folder) if unit.user]:
+        return next((user for user in users if user != "root"), "root")
+    uid = home.config.stat().st_uid
+    if 0 in {uid, *_owners(home)}:
+        return SERVICE_USER if can_leave_root(home) else "root"
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

@@ -55,8 +55,9 @@ def plan_installation(
     """Changes nothing. ``obsolete``: installed units that the settings no longer allow. Raises BadInput, Refused."""
     files = {name: text for service in services for name, text in unit_files(service, runtime).items()}
     changes, replaced = compare(folder, files), [*replaced_units(folder, files), *obsolete]
-    paths, account = accounts.missing_paths(services, runtime), accounts.find_account(runtime.user)
-    return Installation(services, runtime, folder, files, changes, replaced, paths, account)
+    missing = [path for service in services for path in accounts.missing_paths([service], runtime.of(service)).items()]
+    account = accounts.find_account(runtime.user)
+    return Installation(services, runtime, folder, files, changes, replaced, dict(sorted(missing)), account)
 
 
 def obsolete_units(home: Home, unit_dir: Path) -> list[str]:
@@ -91,7 +92,7 @@ def refuse_name_of_another(system: SystemSettings, unit_dir: Path) -> None:
 def check_installation(plan: Installation) -> bool:
     """Test the user's rights. False: the user does not exist, or this process cannot become it. Raises BadInput."""
     account = plan.account or accounts.find_account("nobody")  # a new user has the same rights
-    if account is None or os.geteuid() not in {0, account.uid}:
+    if account is None or os.geteuid() not in {0, 0 if plan.runtime.for_root else account.uid}:
         return False
     accounts.check_program(plan.runtime, account)
     if plan.account:
@@ -109,7 +110,9 @@ def prepare_host(plan: Installation) -> ServerAccount:
     if account is None:
         account = accounts.create_account(plan.runtime)
         accounts.check_access(plan.services, plan.runtime, account)
-    accounts.create_paths(plan.new_paths, plan.runtime, account)
+    for service in sorted(plan.services, key=lambda service: service.as_root):
+        owner = ServerAccount("root", 0, 0) if service.as_root else account
+        accounts.create_paths(accounts.missing_paths([service], plan.runtime.of(service)), plan.runtime, owner)
     return account
 
 

@@ -24,7 +24,7 @@ from threefold.host.systemd.account import run_trial
 from threefold.host.systemd.install import Installation, start, wait_until_started
 from threefold.host.systemd.system_settings import SystemSettings
 from threefold.host.systemd.systemctl import systemctl
-from threefold.host.systemd.unit_folder import units_of
+from threefold.host.systemd.unit_folder import installed_units, units_of
 from threefold.host.systemd.units import Service
 from threefold.host.up import hand_over
 from threefold.host.up.file_agents import NONE, agent_names
@@ -87,10 +87,22 @@ def up_to_replace(
 
 def check_hand_over(folder: Path, plan: Installation) -> None:
     """Raise Refused if the services could not continue a protection that `up` gives."""
-    if _confirming_servers(folder) and (problem := _trial(folder, plan)):
+    if _confirming_servers(folder):
+        _require_trial(folder, plan)
+
+
+def check_new_user(plan: Installation) -> None:
+    """Raise Refused if the planned user could not continue a protection that the services of root give."""
+    for unit in installed_units(plan.folder) if plan.runtime.for_root else ():
+        if unit.name in _units(plan, ProcessRole.PROTECT, ProcessRole.UP) and unit.user == "root" and unit.folder:
+            _require_trial(unit.folder, plan)
+
+
+def _require_trial(folder: Path, plan: Installation) -> None:
+    if problem := _trial(folder, plan):
         raise Refused(
             f"the services could not protect as the user {plan.runtime.user}: {problem}",
-            hint="no unit was changed, and `threefold up` keeps running; see docs/howto/run-as-a-service.md#variables",
+            hint="no unit was changed, and the protection goes on; see docs/howto/run-as-a-service.md#variables",
         )
 
 

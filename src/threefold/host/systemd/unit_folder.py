@@ -12,6 +12,7 @@ from typing import Final
 from threefold.host.process_table import ProcessRole
 from threefold.host.systemd.systemctl import systemctl, unit_states
 from threefold.host.systemd.units import (
+    FOR_ROOT,
     STORE_PORT,
     is_bridge,
     parse_unit,
@@ -52,6 +53,11 @@ class InstalledUnit:
     @property
     def user(self) -> str:
         return "".join(values_of(self.text, "User"))
+
+    @property
+    def folder_user(self) -> str:
+        """The user who can use its settings and keys without capabilities."""
+        return "root" if FOR_ROOT in self.text else self.user
 
     @property
     def is_server(self) -> bool:

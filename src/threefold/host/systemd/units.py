@@ -50,11 +50,9 @@ _SANDBOX: Final = (
 # An application may give each new file the mode 600, so neither a group nor an ACL is enough. The folders are not named
 # in the unit: a bind mount would hide a replaced folder, and RequiresMountsFor would stop the agent, and so all
 # commits, when a volume is unmounted. Later mounts reach the service by systemd's default propagation.
-_READ_ALL: Final = (
-    "CapabilityBoundingSet=CAP_DAC_READ_SEARCH",
-    "AmbientCapabilities=CAP_DAC_READ_SEARCH",
-    "SystemCallFilter=~open_by_handle_at",
-)
+READ_ALL: Final = "CAP_DAC_READ_SEARCH"
+FOR_ROOT: Final = "SecureBits=no-setuid-fixup"  # access(2) then counts the capabilities; only least_rights.py needs it
+SERVICE_USER: Final = "threefold"
 STORE_PORT: Final = "THREEFOLD_STORE_PORT"  # in a local store's unit: its metrics target is named after the port
 _IS_RESTART: Final = "systemctl list-jobs --no-legend %n | grep -qw restart"
 _IS_REBOOT: Final = "systemctl list-jobs --no-legend | grep -q -e reboot.target -e kexec.target"
@@ -105,12 +103,20 @@ def parse_unit(file_name: str) -> tuple[ProcessRole, str | None] | None:
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """What all services of one installation share."""
+    """What all services of one installation share. ``for_root``: the user runs root's folder (least_rights.py)."""
 
     python: Path
     user: str
     state_dir: Path
     log_format: str
+    for_root: bool = False
+    shared_targets: Path | None = None
+
+    def of(self, service: Service) -> Runtime:
+        """Return what one service runs with. Root has a state folder of its own, which no other user can change."""
+        if not service.as_root:
+            return self
+        return Runtime(self.python, "root", Path(f"{self.state_dir}-root"), self.log_format, False, self.targets_dir)
 
     @property
     def temporary_dir(self) -> Path:
@@ -123,7 +129,7 @@ class Runtime:
     @property
     def targets_dir(self) -> Path:
         """Each process names its metrics address here, for Prometheus. All users can read it."""
-        return Path(f"{self.state_dir}{TARGETS_SUFFIX}")
+        return self.shared_targets or Path(f"{self.state_dir}{TARGETS_SUFFIX}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -170,6 +176,9 @@ class Service:
     turns: str = ""  # services with the same value restart one after the other
     watches: int = 0  # its start raises the host's limit on inotify watches to this number
     is_urgent: bool = False  # it does not wait for the network, and gets the processor before other services
+    as_root: bool = False  # although the other services have another user
+    capabilities: tuple[str, ...] = ()  # of a user that stands in for root
+    owned: tuple[Path, ...] = ()  # each start gives these to that user, with what root has written there
 
     @property
     def enabled_unit(self) -> str:
@@ -178,6 +187,7 @@ class Service:
 
 def unit_files(service: Service, runtime: Runtime) -> dict[str, str]:
     """The text of each file, by name. Raises BadInput for a value that a unit cannot express."""
+    runtime = runtime.of(service)
     files = {f"{service.name}.service": _service(service, runtime)}
     if service.bridged:
         files[f"{bridge_name(service.name)}.service"] = _bridge(service, runtime)
@@ -228,6 +238,9 @@ def _head(service: Service, runtime: Runtime) -> Iterator[str]:
         yield "After=network-online.target nss-lookup.target remote-fs.target"
     yield from (f"RequiresMountsFor={word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
     yield from ("StartLimitIntervalSec=0", "", "[Service]")
+    if service.owned:  # "!": as root, but in the sandbox, so that a link cannot lead to other files
+        paths = " ".join(word(str(path)) for path in sorted(set(service.owned)))
+        yield f"ExecStartPre=-:!find {paths} -not -user {runtime.user} -exec chown -h {runtime.user}: {{}} +"
     yield f"ExecStart={_command(runtime, service.module, *service.arguments)}"
 
 
@@ -251,11 +264,22 @@ def _surroundings(service: Service, runtime: Runtime) -> Iterator[str]:
     yield from (f"ReadWritePaths={word(f'-{path}')}" for path in (*writable, *service.disks, *service.socket_dirs))
     for line in _SANDBOX:
         yield "RestrictNamespaces=user mnt" if service.mounts and line.startswith("RestrictNamespaces=") else line
-    if service.reads_all:
-        yield from _READ_ALL
+    yield from _capabilities(service, runtime)
+
+
+def _capabilities(service: Service, runtime: Runtime) -> Iterator[str]:
+    """Write what the service may do beyond its user's rights. systemd merges the lines of one key."""
+    has_low_port = service.port is not None and 0 < service.port < 1024
+    if service.capabilities or service.reads_all:
+        names = " ".join(service.capabilities or [READ_ALL])
+        yield from (f"CapabilityBoundingSet={names}", f"AmbientCapabilities={names}")
+        yield "SystemCallFilter=~open_by_handle_at"
+        yield from [FOR_ROOT] if service.capabilities else ()
+        yield from ["CapabilityBoundingSet=CAP_CHOWN"] if service.owned else ()  # for root's step before the start
+        yield from MAY_USE_LOW_PORT if has_low_port else ()
     elif runtime.user == "root":
         yield MAY_CHANGE_USER
-    elif service.port and service.port < 1024:
+    elif has_low_port:
         yield from MAY_USE_LOW_PORT
     else:
         yield "CapabilityBoundingSet="

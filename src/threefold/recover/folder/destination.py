@@ -24,6 +24,7 @@ from typing import Final, NoReturn
 
 from threefold.kernel.disk.atomic_file import sync_folder
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.installation import job_may_write
 from threefold.kernel.output.user_shell import as_owner
 from threefold.kernel.output.words import shown_path
 from threefold.postgres.binaries import ServerAccount, find_binaries, major_of
@@ -261,7 +262,7 @@ class Destination:
             if root != self.into:
                 self.require_lasting(root, "mount a volume there, or name one with --tablespace OID=DIR or --wal-dir")
             existing = existing_parent(root)
-            if not os.access(existing, os.W_OK | os.X_OK):
+            if not job_may_write(existing):
                 raise BadInput(f"{existing} cannot be written", hint="check its permissions, or name another folder")
 
     def _refuse_content(self, root: Path, found: str) -> NoReturn:

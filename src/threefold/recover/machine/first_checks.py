@@ -220,9 +220,9 @@ def keep_used_database(into: Path, target: str, now: datetime) -> None:
 def inaccessible_parent(user: ServerAccount, into: Path) -> Path | None:
     """Find the first parent folder of ``into`` that ``user`` may not traverse.
 
-    Returns None if there is none, or if this process is not root.
+    Returns None if there is none, or if this process has the same rights as that user.
     """
-    if os.geteuid() != 0:
+    if not user.popen():
         return None
     above = existing_parent(into.absolute().parent).resolve()
     for folder in reversed((above, *above.parents)):

@@ -475,8 +475,8 @@ def _default_huge_kb() -> str:
 def _has_permission(account: ServerAccount, right: str, path: str) -> bool:
     """Decide whether PostgreSQL's user may read (``-r``) or write (``-w``) a path.
 
-    Root runs the test as ``account``. Any other user tests its own permissions.
+    A process with more rights than that user runs the test as ``account``.
     """
-    if os.geteuid() != 0:
+    if not account.popen():
         return os.access(path, os.R_OK if right == "-r" else os.W_OK | os.X_OK)
     return subprocess.run(["/usr/bin/test", right, path], check=False, cwd="/", **account.popen()).returncode == 0

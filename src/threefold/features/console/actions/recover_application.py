@@ -3,7 +3,7 @@
 It deletes nothing. The folder of an interrupted recovery stays, and the same action continues there.
 
 The action proposes and checks the folder into which it recovers. The folder is never one of Threefold's own, except the
-data folder of a database that `threefold up` runs. A console can run as root, so it also refuses the operating system's
+data folder of a database that `threefold up` runs. Its job can run as root, so it also refuses the operating system's
 folders and hidden ones, from which other programs read settings.
 """
 
@@ -30,7 +30,9 @@ from threefold.features.console.planned_recovery import (
 from threefold.features.failover.switch_host import why_no_primary_here
 from threefold.host.init.own_folders import own_parent
 from threefold.host.init.service_state import production_dir, service_state_dir
+from threefold.host.systemd.account import find_account
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.installation import ROOT_JOBS, job_may_write
 from threefold.kernel.network.loopback import is_loopback
 from threefold.postgres.binaries import account
 from threefold.protect.components import Components, journal_of
@@ -127,12 +129,13 @@ def _check(visit: Visit, site: Site, folder: Path) -> None:
         )
     if parent := parent_among(folder, map(Path, _SYSTEM_FOLDERS)):
         raise BadInput(f"`{folder}` is in the operating system's folder `{parent}`", hint=_ANOTHER)
+    user = find_account("postgres") if ROOT_JOBS in os.environ else None
     try:
-        above, closed = existing_parent(folder.parent), inaccessible_parent(account(), folder)
+        above, closed = existing_parent(folder.parent), inaccessible_parent(user or account(), folder)
         read_marker(folder)
     except OSError as error:
         raise BadInput(f"cannot use `{folder}`: {error.strerror}", hint=_ANOTHER) from None
-    if not (above.is_dir() and os.access(above, os.W_OK | os.X_OK)):  # the server's log is next to its folder
+    if not (above.is_dir() and job_may_write(above)):  # the server's log is next to its folder
         raise BadInput(f"the console cannot write to `{above}`", hint=_how_to_allow())
     if closed:
         raise BadInput(
@@ -147,9 +150,7 @@ def _is_run_by_up(settings: Settings, site: Site, folder: Path) -> bool:
 
 def _how_to_allow() -> str:
     if state := service_state_dir():
-        return (
-            f"name a folder in `{production_dir(state)}`, or add another one to `ReadWritePaths=` of the console's unit"
-        )
+        return f"name a folder in `{production_dir(state)}`, or add one to `ReadWritePaths=` of the console's units"
     return (
         "name a folder that the console's user can create. If the console is a service, "
         "`threefold service install` prepares one"

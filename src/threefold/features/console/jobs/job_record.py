@@ -24,6 +24,16 @@ OUTPUT: Final = "output.jsonl"
 LOG: Final = "log"
 SETTLE: Final = "settle"  # the argument of a runner that replaces a killed one
 CANCEL: Final = "cancel"
+RUNNER: Final = "threefold.features.console.jobs.runner"  # it runs as a process, and imports the actions
+ONLY_CONFIG: Final = "THREEFOLD_ROOT_JOBS_CONFIG"  # for a runner of root_jobs.py: the settings that it may use
+_SWITCH: Final = "failover( --(to|until|reason)=[^ ]*| --(planned|yes|here|accept-loss))*"
+ROOT_COMMANDS: Final = {  # the actions that need root, and their arguments; a blank within an argument counts as "_"
+    "drill": "drill run( --plan=[^ ]*)?",
+    "recover-application": "recover( --(to|into|port|history|set=listen_addresses)=[^ ]*"
+    "| --(start|production|only-if-lost|files-later))*",
+    "failover": _SWITCH,
+    "continue-switch": _SWITCH,
+}
 _JOB: Final = "job.json"
 _END: Final = "end.json"
 _LOG_TAIL_BYTES: Final = 2000
@@ -86,6 +96,11 @@ class ConsoleJob:
     @property
     def is_cancelled(self) -> bool:
         return (self.folder / CANCEL).exists()
+
+    def is_allowed_to_root(self, config: str) -> bool:
+        words = " ".join(word.replace(" ", "_") for word in self.arguments)
+        pattern = ROOT_COMMANDS.get(self.action)
+        return self.config == config and pattern is not None and re.fullmatch(pattern, words) is not None
 
     def save(self) -> None:
         secret_file.replace(self.folder / _JOB, json.dumps({**asdict(self), "folder": None}))

@@ -4,19 +4,27 @@ from __future__ import annotations
 
 import errno
 import os
+import socket
 import subprocess
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
 from urllib.parse import quote
 
-from threefold.features.console.jobs.job_record import CANCEL, ID, LOG, SETTLE, ConsoleJob, load_job
+from threefold.features.console.jobs.job_record import (
+    CANCEL,
+    ID,
+    LOG,
+    ROOT_COMMANDS,
+    RUNNER,
+    SETTLE,
+    ConsoleJob,
+    load_job,
+)
 from threefold.kernel.disk.file_lock import try_lock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.kernel.installation import ROOT_JOBS
 from threefold.kernel.process.child_process import python_command, start_child
-
-_RUNNER: Final = "threefold.features.console.jobs.runner"  # it runs as a process, and imports the actions
 
 
 class Jobs:
@@ -29,6 +37,7 @@ class Jobs:
         self._folder = folder / "jobs"
         self.environment = environment
         self._runners: list[subprocess.Popen[bytes]] = []
+        self._root_runners: list[socket.socket] = []  # a runner of root has the other end, which closes at its end
 
     def folder_of(self, system: str, job_id: str) -> Path:
         """Return the folder that holds a job's files. Raises NotFound for an invalid id."""
@@ -57,7 +66,7 @@ class Jobs:
     def has_runners(self) -> bool:
         """Decide whether a job of this console runs."""
         self._forget_ended_runners()
-        return bool(self._runners)
+        return bool(self._runners or self._root_runners)
 
     def start(self, job: ConsoleJob) -> None:
         """Record a job, and start the process that runs it.
@@ -108,8 +117,17 @@ class Jobs:
 
     def _start_runner(self, job: ConsoleJob, lock: int, *arguments: str) -> None:
         with (job.folder / LOG).open("ab") as log:
+            if ROOT_JOBS in os.environ and job.action in ROOT_COMMANDS:
+                with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as link:
+                    if link.connect_ex(os.environ[ROOT_JOBS]) == 0:
+                        request = os.fsencode("\0".join((str(job.folder), *arguments)))
+                        socket.send_fds(link, [request], [log.fileno(), lock])
+                        self._root_runners.append(link.dup())
+                        return
+                log.write(b"the service threefold-console-jobs does not run\n")
+                arguments = (SETTLE,)
             started = start_child(
-                python_command(_RUNNER, str(job.folder), *arguments),
+                python_command(RUNNER, str(job.folder), *arguments),
                 stdin=subprocess.PIPE,
                 stdout=log,
                 stderr=log,
@@ -120,6 +138,11 @@ class Jobs:
         self._runners.append(started)
 
     def _forget_ended_runners(self) -> None:
+        for link in list(self._root_runners):
+            with suppress(OSError):  # nothing can be read while the runner lives
+                link.recv(1, socket.MSG_DONTWAIT)
+                self._root_runners.remove(link)
+                link.close()
         for ended in [each for each in self._runners if each.poll() is not None]:
             self._runners.remove(ended)
             if ended.stdin:

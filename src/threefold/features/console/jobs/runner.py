@@ -1,6 +1,6 @@
 """Runs the command of one job, and cleans up after it. Runs as ``python -m MODULE FOLDER``.
 
-Its standard input is a pipe from the console, which the system closes when the console ends, also by SIGKILL. The
+Its standard input comes from the console, and the system closes it when the console ends, also by SIGKILL. The
 command then gets Ctrl-C. With `SETTLE`, for a job whose first runner was killed, this only stops the command and
 cleans up.
 """
@@ -20,6 +20,7 @@ import psutil
 
 from threefold.features.console.jobs.job_record import (
     LOG,
+    ONLY_CONFIG,
     OUTPUT,
     SETTLE,
     ConsoleJob,
@@ -43,6 +44,9 @@ def main() -> None:
     job = load_job(Path(sys.argv[1]))
     if job is None:
         return
+    if (config := os.environ.pop(ONLY_CONFIG, None)) and not job.is_allowed_to_root(config):
+        job.save_end(End("failed", SystemClock().now().isoformat()))
+        sys.exit("the console may not run this command as root")
     state, code = _settle(job) if sys.argv[2:] == [SETTLE] else _run(job)
     left = "" if state == "done" else _clean_up(job)
     job.save_end(End(state, SystemClock().now().isoformat(), code, left))
