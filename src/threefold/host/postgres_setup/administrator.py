@@ -79,7 +79,7 @@ _OTHER_DATABASES: Final = """
 SELECT DISTINCT datname FROM pg_shdepend JOIN pg_database d ON d.oid = dbid JOIN pg_roles r ON r.oid = refobjid
 WHERE rolname = %s AND deptype = 'a' AND datname <> current_database() ORDER BY 1
 """
-_STREAMS: Final = "SELECT FROM pg_stat_replication WHERE usename = %s"
+_STREAMS: Final = "SELECT 1 FROM pg_stat_replication WHERE usename = %s AND application_name !~ '^threefold'"
 # PostgreSQL 15 has no column file_name, because it cannot include files.
 _OWN_RULES: Final = """
 SELECT file, line_number FROM pg_hba_file_rules r, current_setting('hba_file') AS file

@@ -90,7 +90,9 @@ class BulkUpload:
 
     async def _store_entries(self, recorder: JournalRecorder, reading: ReadContext, store_entry: StoreEntry) -> None:
         stores = self._set.stores
-        self._uploads = self._uploads or await self._stack.enter_async_context(stores.uploads(awaited=True))
+        if self._uploads is None:
+            self._uploads = stores.uploads(awaited=True)
+            self._stack.push_async_exit(self._uploads)
         min_bytes, max_bytes = _ENTRY_BYTES
         while self.changes.files:
             size = min(max(quorum_rate(stores.stores.values()) * _ENTRY_S, min_bytes), max_bytes)
