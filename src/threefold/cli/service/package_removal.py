@@ -87,7 +87,7 @@ def _wait_obstacle(config: Path, answer: str) -> Refused | None:
     if config.name == local_files.SETTINGS and config.exists():
         name = config.parent
         command = f"sudo threefold down {shlex.quote(str(name))} --release --drop-slot"
-        hint = f"end the protection first; omit --drop-slot if you will reinstall:\n  {command}"
+        hint = f"end the protection first:\n  {command}"
         if answer == Answer.REPLACED:
             hint = f"retire it first:\n  sudo threefold down {shlex.quote(str(name))} --retire"
             return Refused(f"the database of {name} was replaced, and is not retired", hint=hint)
