@@ -444,6 +444,8 @@ class Catalogue:
         if not records:
             return True
         last = decode(records[-1])
+        if version.inode == last.inode and version.ctime_ns > last.ctime_ns:
+            return True  # the agent can record an older read, or mark it as partial, when the other stores return
         return (version.line, version.before, version.changed_us) > (last.line, last.before, last.changed_us)
 
 

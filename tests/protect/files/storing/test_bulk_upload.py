@@ -7,7 +7,15 @@ from dataclasses import replace
 import pytest
 
 from tests.protect.files.storing.test_keeper import GatedStore, hold, release, stored_bytes
-from tests.support.storage.files import Keeping, keeping, memory_set, store_folder, stored_contents, write_files
+from tests.support.storage.files import (
+    Keeping,
+    contents,
+    keeping,
+    memory_set,
+    store_folder,
+    stored_contents,
+    write_files,
+)
 from tests.support.storage.narrow_line import NarrowLine
 from tests.support.waiting import delay
 from threefold.protect.files.reporting import set_observations
@@ -15,7 +23,10 @@ from threefold.protect.files.sources.folder_source import FolderSource
 from threefold.protect.files.storing import bulk_upload, change_intake, keeper
 from threefold.protect.files.watching import observer
 from threefold.protect.files.watching.observer import ObservedPrimary, ProtectedSet
+from threefold.storage.files import set_keys
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.file_version import decode, encode
+from threefold.storage.files.set_objects import JournalEntry
 
 VIDEO = os.urandom(5_000_000)
 
@@ -199,3 +210,59 @@ async def test_slow_uploads_among_commits_are_neither_logs_nor_a_mass_change(sto
                     await running.commit()
                 assert not running.problems
         assert (await stored_contents(stores, await running.commit()))["21"] == VIDEO[:300_000] + b"abc"
+
+
+async def test_a_busy_open_file_that_comes_too_late_keeps_its_stored_state(stores, root, monkeypatch):
+    monkeypatch.setattr(set_observations, "_NAMED_CHANGES", 2)
+    async with keeping(stores, root, max_wait_s=0.5) as running:
+        with (root / "first").open("r+b", buffering=0) as file:
+            for state in (b"one", b"two", b"three"):
+                os.pwrite(file.fileno(), state, 0)
+                await running.commit()
+            hold(stores, "packs")
+            file.write(VIDEO)
+            assert await stored_contents(stores, replace(await running.commit(), at=None)) == {"first": b"three"}
+            assert await unstored(stores) == {"first": True}
+
+
+async def test_after_the_hourly_scan_commits_still_wait_for_an_open_file(stores, root):
+    running = without_backlog(stores, root, max_wait_s=600)
+    await running.idle()
+    with (root / "database").open("wb", buffering=0) as file:
+        file.write(VIDEO)
+        await running.commit()
+        watching = running.keeper._observer
+        scanned_to = watching._scanned_to
+        watching.scan_soon()
+        await running.until(lambda: watching._scanned_to != scanned_to, "the scan")
+        file.write(b"more")
+        found = await stored_contents(stores, await running.commit())
+    await running.stop()
+    assert found.get("database", b"")[len(VIDEO) :] == b"more"
+
+
+async def test_a_lost_entry_is_healed_only_when_all_files_are_stored_again(stores, root, small_entries):
+    async with keeping(stores, root) as running:
+        for number in range(8):
+            write_files(root, {f"{number}": b"%d" % number})
+            await running.commit()
+    lost = set_keys.slot_key(stores.name, 1, 2)
+    for store in stores.stores.values():
+        store.objects.pop(lost, None)
+    running = without_backlog(stores, root, running.primary.position)
+    await running.commit()
+    await running.stop()
+    async with open_catalogue(stores.another()) as catalogue:
+        assert catalogue.lost == [lost]
+    await store_folder(stores, root, running.primary)
+    async with open_catalogue(stores.another()) as catalogue:
+        assert not catalogue.lost
+
+
+async def test_a_single_copy_of_a_later_state_counts_although_it_was_recorded_earlier(stores, root):
+    await store_folder(stores, root)
+    async with open_catalogue(stores.another()) as catalogue:
+        stale = decode(catalogue.table.records(b"first")[-1])
+        single = stale._replace(data=b"", size=0, ctime_ns=stale.ctime_ns + 1, before=stale.before - 1)
+        catalogue.add_single(JournalEntry(encode(single)))
+        assert await contents(catalogue) == {"first": b""}

@@ -398,7 +398,8 @@ class Keeper:
         """Store the bulk of the round with this ``batch``, and return its small files if the time is up before.
 
         ``continued`` is as in `Intake`. The stored parts of these files are withheld from a recovery: before the upload
-        if the file is closed, and afterwards if it is in the backlog.
+        if the file is closed, and afterwards if it is in the backlog. A busy file that stays open is a database or a
+        log, whose stored state is no mere part.
         """
         pending = self._backlog.files
         if self._bulk.changes.files:
@@ -411,8 +412,9 @@ class Keeper:
                     await recorder.append(marks, uploads, Lane.ROUND, lambda _: self._progress())
             batch.vanished |= await self._bulk.store(recorder, batch.reading, partial(self._store_part, recorder))
         for change in continued:
-            if change.path in self._backlog:
-                batch.withhold(change, min_growth=1 if self._observer.is_open(change.path) else 0)
+            is_open = self._observer.is_open(change.path)
+            if change.path in self._backlog and not (is_open and change.path in self._condition.busy):
+                batch.withhold(change, min_growth=1 if is_open else 0)
         return self._backlog.take_newest(ENTRY_FILES, ROUND_BYTES) if self._backlog.files > pending else []
 
     async def _store_part(
@@ -588,11 +590,16 @@ class Keeper:
             may_scan = self._scanned and not (self._backlog.files or self._restored.files)
             if noticed := self._observer.take_unannounced(scan=may_scan):
                 began = self._clock.monotonic()
-                await self._in_background(noticed, recorder, self._backlog.add)
+                await self._in_background(noticed, recorder, self._add_unless_open)
                 if b"" in noticed.trees:
                     await asyncio.to_thread(self._observer.forget_gone_folders)
                     self._observer.scanned(self._clock.monotonic() - began)
                 self._wake_backlog.set()
+
+    def _add_unless_open(self, changes: Iterable[PathChange]) -> None:
+        """Add changes to the backlog, except those of readable open files: commits have to keep waiting for them."""
+        unreadable = self._condition.unreadable
+        self._backlog.add(each for each in changes if not self._observer.is_open(each.path) or each.path in unreadable)
 
     def _needs_scan(self) -> bool:
         """Decide whether a watched set needs a scan because a volume or an unfinished restore has changed. Blocks.

@@ -195,9 +195,11 @@ class JournalRecorder:
         # The set is not complete beyond the changes that have to be read again.
         up_to = min([up_to, *(each.stamp.after for each in again)])
         known_us = min([known_us, *(each.stamp.earliest_us for each in again)])
-        if records or self._has_news(pending, unstored):
+        # Until the first scan is stored, no time is known, and `pending` is that of the previous run.
+        is_healed = bool(self.lost and known_us and not pending)
+        if records or is_healed or self._has_news(pending, unstored):
             healed: tuple[tuple[str, int], ...] = ()
-            if not pending:
+            if is_healed:
                 healed = tuple((key, self._primary.now_us()) for key in self.lost)
                 self.lost = []
             now = Completeness(self.completeness.line, up_to, pending)
