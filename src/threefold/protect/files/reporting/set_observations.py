@@ -57,7 +57,8 @@ class BusyFiles:
         self.deferred: set[bytes] = set()
         self.awaited: dict[bytes, int] = {}
         self._counts: dict[bytes, _Count] = {}
-        self._uploads: dict[bytes, int] = {}  # the new files that were never closed, each with its first time
+        self._open_since: dict[bytes, int] = {}
+        self._new: set[bytes] = set()  # the files that were never closed
 
     def __contains__(self, path: bytes) -> bool:
         """Return whether the file at ``path`` counts as busy, whether or not commits wait for it."""
@@ -67,15 +68,19 @@ class BusyFiles:
         """Count a newly stored version as a change of its file, to find out whether the file is busy.
 
         ``appended`` says that the version begins with the whole content of the previous one. A file that is gone, or
-        was deferred and is now rewritten, stops being busy. A set that is one file is never busy. A new file that
-        stays open counts as an upload for `_QUIET_US`.
+        was deferred and is now rewritten, stops being busy. A set that is one file is never busy. A file that stays
+        open counts as an upload for `_QUIET_US`, if it is new or grows in large steps.
         """
         path = version.path
-        if not version.is_open:
-            self._uploads.pop(path, None)
-        elif previous is None:
-            self._uploads[path] = now_us
-        if not path or previous is None or now_us - self._uploads.get(path, 0) < _QUIET_US:
+        if version.is_open:
+            self._open_since.setdefault(path, now_us)
+            if previous is None:
+                self._new.add(path)
+        else:
+            self._open_since.pop(path, None)
+            self._new.discard(path)
+        may_be_upload = now_us - self._open_since.get(path, now_us) < _QUIET_US
+        if not path or previous is None or (may_be_upload and path in self._new):
             return
         is_like_log = appended and version.inode == previous.inode
         if version.kind is not Kind.FILE or (path in self.deferred and not is_like_log):
@@ -83,7 +88,7 @@ class BusyFiles:
         elif path in self.deferred:
             self._counts[path] = self._counts[path]._replace(last_us=now_us)
         elif version.watched and version.data != previous.data:
-            is_upload = appended and version.size - previous.size >= _PART_BYTES
+            is_upload = may_be_upload and appended and version.size - previous.size >= _PART_BYTES
             if not is_upload:
                 self._count(path, version.size, now_us, is_like_log=is_like_log)
 
