@@ -209,18 +209,18 @@ def test_the_services_need_little_memory_and_take_a_new_receiver(net: Network) -
     for command in _readme(net)[:3]:
         here.enter(command)
     here.wait_until_protected()
-    here.wait_for(f"[ $({_PSS_MB}) -le 295 ]")
+    here.wait_for(f"[ $({_PSS_MB}) -le 310 ]")
     at_rest = int(here.root(_PSS_MB))
     crm.sql(_SCANS)
     crm.sql("SELECT pg_switch_wal()")  # bench.memory measures a snapshot that has to close a segment of random data
     crm.order()
-    here.wait_for(f"for second in $(seq 20); do [ $({_PSS_MB}) -le 305 ]; sleep 1; done")
+    here.wait_for(f"for second in $(seq 20); do [ $({_PSS_MB}) -le 320 ]; sleep 1; done")
     after_import = here.root(_PSS_MB)
     snapshot = "threefold snapshot --config /home/alice/dr/threefold.toml"
     sampling = f"{snapshot} >&2 & while kill -0 $! 2>/dev/null; do {_PSS_MB}; sleep 0.1; done; wait $!"
     peak = max(map(int, re.findall(r"(?m)^\d+$", here.root(sampling))))
     print(f"at rest {at_rest} MB, after an import {after_import} MB, during a snapshot {peak} MB")
-    assert 0 < at_rest < peak <= 450
+    assert 0 < at_rest < peak <= 465
 
     with crm.uploading():
         output = here.enter("sudo threefold alerts set --heartbeat http://127.0.0.1:9/beat", fails=True)

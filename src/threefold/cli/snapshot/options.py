@@ -52,9 +52,7 @@ class SnapshotOptions(KeyOptions, work="run:snapshot"):
     ] = None
     allow_damaged_pages: Annotated[
         bool,
-        typer.Option(
-            "--allow-damaged-pages", help="Store the snapshot even if pages have a wrong checksum, and mark it."
-        ),
+        typer.Option("--allow-damaged-pages", help="Store the snapshot even if it has damaged pages, and mark it."),
     ] = False
     pin: Annotated[
         str | None,

@@ -19,7 +19,7 @@ offset (4), stored size (4), plain size (4). The pack is an index into the list 
 The manifest is written last, when all its packs are on two stores and the WAL up to its stop LSN is settled. So a
 manifest is valid even if only one store has it. Pure.
 
-A snapshot that contains pages with a wrong checksum describes them in its manifest.
+A snapshot that contains damaged pages describes them in its manifest.
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ _RECORD: Final = struct.Struct(f">{CHUNK_ID_BYTES}sIIII")
 
 @dataclass(frozen=True, slots=True)
 class DamagedFile:
-    """A file of the server that has pages with a wrong checksum.
+    """A file of the server that has damaged pages.
 
     - ``path`` is as in the manifest. An empty path stands for all damaged files that are not named.
     - ``pages`` is the number of damaged pages; there may be more.
