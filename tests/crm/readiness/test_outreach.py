@@ -62,6 +62,7 @@ async def server() -> AsyncIterator[Cluster]:
 async def desk(server: Cluster) -> AsyncIterator[Desk]:
     name = f"crm_{uuid4().hex}"
     await server.sql(f"CREATE DATABASE {name} TEMPLATE empty_crm")
+    await server.sql("UPDATE crm.mail_server SET origins = DEFAULT", dbname=name)  # a copy would hold its mail
     async with (
         Database(make_conninfo(server.dsn(), dbname=name), SystemClock()) as database,
         outreach_desk(Crm(server, database)) as made,
