@@ -82,6 +82,12 @@ class Fenced(ThreefoldError):
     exit_code: ClassVar[int] = 4
 
 
+class Interrupted(ThreefoldError):
+    """Ctrl-C or a signal has ended the command."""
+
+    exit_code: ClassVar[int] = 130
+
+
 class Unavailable(ThreefoldError):
     """Too few stores, or no primary, answered, so the result is unknown. A later retry may succeed."""
 

@@ -192,6 +192,15 @@ async def test_a_new_passphrase_outdates_it_and_an_unreadable_secret_does_not(co
     assert "the passphrase" in (await _notes(config))[0]
 
 
+async def test_status_names_an_interrupted_change_of_the_passphrase(config: Path) -> None:
+    write_sheet(load(config), ServerFacts(17), SystemClock().now())
+    _write(config)
+    record_new_opener(load(config), locks_out=True)
+    assert "has not ended" in (await _notes(config))[0]
+    _write(config)
+    assert await _notes(config) == []
+
+
 async def test_a_system_without_a_passphrase_is_not_asked_for_a_file(config: Path) -> None:
     config.write_text(SETTINGS.replace('wrapped = "file:none"', ""))
     write_sheet(load(config), ServerFacts(17), SystemClock().now())

@@ -27,7 +27,7 @@ from threefold.kernel.crypto import keyfile
 from threefold.kernel.crypto.keys import Keyring
 from threefold.kernel.crypto.wrapped_keys import Opener, Passphrase, WrongOpener
 from threefold.kernel.disk import secret_file
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, Interrupted, Unavailable
 from threefold.kernel.output.words import together
 from threefold.protect.components import Components, open_parts
 from threefold.protect.guard.guard_wiring import refuse_on_copy
@@ -55,7 +55,11 @@ def rotate(given: RotateOptions) -> None:
     elif given.activate:
         execute(_activate(given), given.output)
     else:
-        _lock_out_former_keys(given)
+        try:
+            _lock_out_former_keys(given)
+        except KeyboardInterrupt:
+            hint = "run the same command again" + "; keep each passphrase until a run has ended" * given.passphrase
+            raise Interrupted("interrupted: the former keys may still work", hint=hint) from None
 
 
 def _lock_out_former_keys(given: RotateOptions) -> None:
@@ -109,7 +113,7 @@ async def _change_passphrase(given: RotateOptions, dialogue: Dialogue) -> list[K
 
     async def put_in_force(keyring: Keyring) -> list[KnownProcess]:
         secret_file.replace(path, keyfile.encode(keyring))  # the new key must never be only in the stores
-        record_new_opener(given.settings)
+        record_new_opener(given.settings, locks_out=True)
         await _wrap(given, parts, keyring, openers)
         await services_without(keyring)
         secret_file.replace(path, keyfile.encode(keyring.activated()))

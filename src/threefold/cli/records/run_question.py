@@ -26,7 +26,7 @@ from threefold.features.undo.undo_session import NeedsLogin, PasswordRequired, R
 from threefold.features.undo.undo_wiring import open_records
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.crypto.wrapped_keys import Opener
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, Interrupted, ThreefoldError
 from threefold.kernel.output.progress import Progress
 from threefold.kernel.output.words import sentence
 from threefold.protect.components import open_parts
@@ -84,12 +84,6 @@ class LoginDialogue:
 
 def _say(text: str) -> None:
     sys.stderr.write(f"{wrapped(text)}\n")
-
-
-class Interrupted(ThreefoldError):
-    """Ctrl-C or a signal has ended the command."""
-
-    exit_code = 130
 
 
 def ask(given: RecordsOptions, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:

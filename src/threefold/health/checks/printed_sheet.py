@@ -11,16 +11,20 @@ from threefold.kernel.output.finding import Finding, Severity
 from threefold.kernel.output.remedy import Command, Remedy
 from threefold.kernel.output.words import together
 from threefold.recover.sheet.printed import changes, essentials_of, read_printed
-from threefold.recover.sheet.recovery_file import file_changes
+from threefold.recover.sheet.recovery_file import file_changes, is_lock_out_unfinished
 from threefold.recover.sheet.server_facts import ServerFacts, read_server
 from threefold.settings.deployment_reader import ownership_of
 
 KIND: Final = "sheet-outdated"
+_RENEW: Final = Command("keys sheet")
 
 
 async def check_sheet(context: Context) -> list[Finding]:
     """Return a note if a change has outdated either. While the primary is away, only the settings count."""
     settings = context.present_settings
+    if is_lock_out_unfinished(settings):
+        cause = "the change of the passphrase has not ended, so the former one may still open new saves"
+        return _note(cause, "if it was interrupted, repeat it", Command("keys rotate", "--passphrase"))
     printed = read_printed(settings)
     if printed is None:
         return []
@@ -44,5 +48,5 @@ async def check_sheet(context: Context) -> list[Finding]:
     return []
 
 
-def _note(cause: str, step: str) -> list[Finding]:
-    return [Finding(KIND, Severity.NOTE, cause, Remedy(f"{step}: ", Command("keys sheet").quoted), subject="sheet")]
+def _note(cause: str, step: str, command: Command = _RENEW) -> list[Finding]:
+    return [Finding(KIND, Severity.NOTE, cause, Remedy(f"{step}: ", command.quoted), subject="sheet")]

@@ -33,6 +33,7 @@ from threefold.storage.stores.sftp.host_keys import fingerprints_of
 _STORES: Final = "the list of stores"
 _ALERTS: Final = "an address for alerts"
 _OPENER: Final = "the passphrase or the set of shares"
+_LOCK_OUT: Final = "the lock-out of the former passphrase"
 _RENEWED: Final = (*FILE_KEYS, "refresh_token")  # these change by themselves, and a recovery works without them
 _DIGEST_DIGITS: Final = 16
 
@@ -134,12 +135,17 @@ def record_kept(settings: Settings, content: RecoveryFile, keyring: Keyring) -> 
     _write_record(settings, _digests(essentials | content.secrets, keyring))
 
 
-def record_new_opener(settings: Settings) -> bool:
+def is_lock_out_unfinished(settings: Settings) -> bool:
+    """Tell whether `keys rotate --passphrase` has begun, and has not written its recovery file."""
+    return _LOCK_OUT in (_read_record(settings) or {})
+
+
+def record_new_opener(settings: Settings, *, locks_out: bool = False) -> bool:
     """Record that the passphrase or the shares have changed. Returns whether a recovery file is outdated by that."""
     recorded = _read_record(settings)
     if recorded is not None:
         with suppress(OSError):
-            _write_record(settings, recorded | {_OPENER: "changed"})
+            _write_record(settings, recorded | {_OPENER: "changed"} | ({_LOCK_OUT: "begun"} if locks_out else {}))
     return recorded is not None
 
 
