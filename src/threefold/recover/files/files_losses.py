@@ -9,6 +9,7 @@ from threefold.kernel.output.notes import FilesDoubt, Lack, Omission
 from threefold.kernel.output.words import plural
 from threefold.kernel.parsing.time_text import iso_milliseconds
 from threefold.protect.files.rows.lacking_files import LackCause
+from threefold.protect.files.sources.path_changes import STILL_OPEN
 from threefold.recover.files.files_request import RecoveredSet
 from threefold.storage.files.file_version import time_of
 
@@ -24,7 +25,7 @@ def losses_of(found: RecoveredSet) -> Iterator[str]:
         yield Omission(f"{name} was not protected yet at this moment")
     elif not found.complete:
         yield Lack(f"not all files of {name} are back")
-    elif found.unstored:
+    elif any(each.reason != STILL_OPEN for each in found.unstored):  # an open file has what the last save waited for
         yield FilesDoubt(f"some files of {name} were not stored")
     elif found.doubts.notes:
         yield Omission(f"the stores cannot show that {name} has all its files")

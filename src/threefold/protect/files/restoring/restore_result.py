@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from threefold.kernel.output.words import plural
+from threefold.protect.files.sources.path_changes import STILL_OPEN
 from threefold.storage.files.choice import Why
 from threefold.storage.files.file_version import shown, time_of
 from threefold.storage.files.set_objects import Unstored
@@ -26,7 +27,9 @@ _EXTRA: Final = {
 
 def unstored_lines(paths: Iterable[Unstored]) -> list[str]:
     """Return one line for the user for each path that the agent had not stored."""
-    return [f"not stored: {each.path} ({each.reason})" for each in paths]
+    return [
+        f"{path}: {reason}" if reason == STILL_OPEN else f"not stored: {path} ({reason})" for path, reason, _ in paths
+    ]
 
 
 class Renumbering(NamedTuple):

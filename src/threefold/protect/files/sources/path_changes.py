@@ -22,7 +22,7 @@ WITHHELD: Final = "it has Threefold's own secrets"
 HAS_KEY: Final = "it contains the secret key of store"
 PARTIAL: Final = "only a part of it had reached the stores"
 _WAITING: Final = "saves did not wait for it: the line was too slow, or it belongs to a first copy"
-_OPEN: Final = "it was still open, and can lack what was written after the last save"
+STILL_OPEN: Final = "it was still open, and can lack what was written after the last save"
 
 
 class Stamp(NamedTuple):
@@ -154,7 +154,7 @@ def unstored_paths(
     """
     pending = [*sorted(unreadable.items()), *((path, _WAITING) for path in sorted(waiting))]
     others = [(path, PARTIAL) for path in sorted(partial)]
-    others += [*((path, _OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
+    others += [*((path, STILL_OPEN) for path in sorted(still_open)), *sorted(left_out.items())]
     named: dict[bytes, Unstored] = {}
     for paths in (pending, others):
         for path, reason in paths[:MAX_NAMED]:
