@@ -12,9 +12,10 @@ import pytest
 from tests.support.plain_output import lapses
 from threefold.kernel.errors import Damaged, KnownLoss
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.output.notes import FilesDoubt, Lack, Omission
+from threefold.kernel.output.notes import FilesDoubt, Lack, Omission, StoreAway
 from threefold.protect.files.restoring.files_doubts import Doubts
 from threefold.protect.files.rows.lacking_files import LackCause
+from threefold.protect.files.sources.path_changes import STILL_OPEN
 from threefold.recover.files.files_losses import losses_of
 from threefold.recover.files.files_request import RecoveredSet
 from threefold.recover.files.recovered_rows import CheckedRows
@@ -73,6 +74,19 @@ def test_all_doubts_become_one_warning() -> None:
     assert [found.loss.count(each) for each in ("missing", "10:00:00", "db1", "only S1")] == [1, 1, 1, 1]
 
 
+def test_a_store_that_is_away_can_have_the_last_saves() -> None:
+    away = StoreAway("S3 does not answer").about("S3")
+    assert _verdict(WAITS, away).kind is LossKind.NONE
+    found = _verdict(WAITS, away, has_limit=True)
+    assert (found.kind, "S3 did not answer" in found.loss) == (LossKind.NOT_RULED_OUT, True)
+    warning = found.knowing([FilesDoubt("a file may be cut")]).loss
+    assert ("S3 did not answer" in warning, "no loss" in warning) == (True, False)
+
+
+def test_a_warning_about_files_does_not_hide_that_saves_can_be_missing() -> None:
+    assert "saves after 2027-01-02 12:00:00" in _verdict(WAITS, FilesDoubt("a file may be cut"), has_limit=True).loss
+
+
 def test_a_chosen_moment_is_no_loss() -> None:
     assert _verdict(WAITS, target=Time(IDLE)) == Verdict("2027-01-02 12:00:00 UTC")
 
@@ -112,6 +126,7 @@ def _rows(cause: LackCause) -> dict[str, CheckedRows]:
         ({"doubts": Doubts(["the agent had stopped"])}, LossKind.NOT_RULED_OUT),
         ({"notes": [FilesDoubt("a file may be cut")]}, LossKind.POSSIBLE),
         ({"unstored": [Mock()]}, LossKind.POSSIBLE),
+        ({"unstored": [Mock(reason=STILL_OPEN)]}, LossKind.NONE),
         (_rows(LackCause.UNKNOWN), LossKind.POSSIBLE),
         (_rows(LackCause.UNPROTECTED), LossKind.CERTAIN),
         ({"incomplete": "versions have expired"}, LossKind.CERTAIN),

@@ -13,14 +13,18 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import StrEnum
+from typing import Final
 
 from threefold.kernel.errors import KnownLoss
-from threefold.kernel.output.notes import Doubt, FilesDoubt, Lack, Omission
+from threefold.kernel.output.notes import Doubt, FilesDoubt, Lack, Omission, StoreAway
+from threefold.kernel.output.words import together
 from threefold.recover.folder.marker import SavedVerdict
 from threefold.recover.plan.replay_plan import ReplayPlan
 from threefold.recover.plan.targets import Latest, Time
 from threefold.recover.point.protected_server import LeaderReport
 from threefold.recover.wal.stop_point import StopPoint
+
+_NO_SIGN: Final = "The stores show no loss. "
 
 
 class LossKind(StrEnum):
@@ -48,15 +52,15 @@ class Verdict:
     def knowing(self, notes: Iterable[str]) -> Verdict:
         """Return the verdict that also takes these notes into account. A note can only make it worse."""
         distinct = list(dict.fromkeys(notes))
+        of_saves = _if_worked_on(self.as_of) if self.kind is LossKind.NONE else self.loss.removeprefix(_NO_SIGN)
         if signs := [note for note in distinct if isinstance(note, Lack | FilesDoubt | Doubt)]:
             is_certain = self.kind is LossKind.CERTAIN or any(isinstance(note, Lack) for note in signs)
-            earlier = [self.loss.removesuffix(".")] if self.is_warning else []
-            text = ". Also, ".join([*earlier, *signs])
-            return Verdict(self.as_of, f"{text}.", LossKind.CERTAIN if is_certain else LossKind.POSSIBLE)
+            found = ". Also, ".join(signs)
+            text = f"{of_saves.removesuffix('.')}. Also, {found}." if self.is_warning else f"{found}. {of_saves}"
+            return Verdict(self.as_of, text.rstrip(), LossKind.CERTAIN if is_certain else LossKind.POSSIBLE)
         omissions = [note for note in distinct if isinstance(note, Omission)]
         if self.is_warning or not omissions:
             return self
-        of_saves = _if_worked_on(self.as_of) if self.kind is LossKind.NONE else self.loss
         return Verdict(self.as_of, f"{of_saves} Note that {', and that '.join(omissions)}.".lstrip())
 
     def raise_known_loss(self) -> None:
@@ -107,7 +111,13 @@ def verdict_of(
     if reasons:
         warning = f"saves after {_shown(last)} may be missing: {'; '.join(reasons)}."
         return Verdict(_shown(last), warning, LossKind.POSSIBLE).knowing(others)
-    return _without_sign(plan, last, report, has_limit=has_limit, is_copy=is_copy).knowing(others)
+    verdict = _without_sign(plan, last, report, has_limit=has_limit, is_copy=is_copy)
+
+    # If only one store answered while work went on, only that store has the saves and the record of that period.
+    away = sorted({note.store for note in notes if isinstance(note, StoreAway)})
+    if wants_newest and has_limit and away:
+        verdict = Verdict(verdict.as_of, f"{verdict.loss} {together(away)} did not answer, and may have such saves.")
+    return verdict.knowing(others)
 
 
 def _without_sign(
@@ -145,7 +155,7 @@ def _reported_reasons(report: LeaderReport, plan: ReplayPlan) -> list[str]:
     if report.follows_source:
         return ["they did not wait for the stores, and the managed database's copy can have lacked earlier ones too"]
     if report.confirms_early:
-        return ["they did not wait for the stores"]
+        return ["saves did not wait for the stores"]
     if report.confirmed is not None and report.confirmed > plan.end:
         return ["the old server has written more than this recovery has read"]
     return []
@@ -169,7 +179,7 @@ def _without_known_loss(report: LeaderReport, moment: str, *, has_limit: bool, i
         condition = f"the old server worked on without the stores, which {setting} allows, or during this recovery"
     else:
         condition = "they did not wait for the stores, or the old server ran during this recovery"
-    return f"The stores show no loss. Saves after {moment} are missing only if {condition}."
+    return f"{_NO_SIGN}Saves after {moment} are missing only if {condition}."
 
 
 def _if_worked_on(moment: str) -> str:
