@@ -9,6 +9,7 @@ import pytest
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.kernel.clock import SystemClock
+from threefold.storage.quorum.single_copies import SINGLE
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import Gone, Unknown
 
@@ -58,3 +59,12 @@ async def test_reads_of_a_hanging_store_are_repeated_at_another() -> None:
     async with asyncio.timeout(8):
         await _read(stores, 60, 8)
     assert sum(store.reads for store in stores.values()) <= 60 + 16
+
+
+@pytest.mark.parametrize(("key", "is_noted"), [("log/k", True), (f"{SINGLE}/k", False)])
+async def test_a_store_is_not_expected_to_have_a_single_copy(key: str, is_noted: bool) -> None:
+    stores = {name: MemoryStore(name) for name in NAMES}
+    stores["S3"].objects[key] = b"x"
+    notes: list[str] = []
+    assert await Reader(stores, SystemClock(), notes.append).read(key, _accept) == b"x"
+    assert any("lacks" in note for note in notes) == is_noted

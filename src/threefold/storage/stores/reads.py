@@ -36,6 +36,7 @@ _MAX_SAVED_HEDGES: Final = 16.0  # enough for all reads in progress at a store w
 _FIXED_BYTES: Final = 256 * 1024  # the fixed cost of a request, expressed in bytes
 _INITIAL_RATE: Final = 0.5 / (1024 * 1024)  # seconds per byte, before the first measurement
 _SMOOTHING: Final = 0.3
+_SINGLE_COPIES: Final = "single/"  # only one store has these objects (quorum/single_copies.py)
 _TIMEOUT_S: Final = 60.0
 _MAX_COUNTED_ROUND_S: Final = 20.0  # a longer round has made progress, and must leave time for another
 
@@ -242,6 +243,8 @@ class Reader:
 
     def _note_bad_copy(self, key: str, name: str, answer: Gone | Unknown | Damaged) -> None:
         """Tell the user that the store ``name`` had no good copy of an object, and that another store had one."""
+        if isinstance(answer, Gone) and key.startswith(_SINGLE_COPIES):
+            return
         if isinstance(answer, Damaged):
             self._note_once(f"{key} is damaged on {name}: another store's copy is used")
         elif isinstance(answer, Gone):
