@@ -17,6 +17,7 @@ from tests.support.sites.remedies import follow, remedy_in, remedy_of, shown_by,
 from threefold.postgres.server.process import Server
 from threefold.protect.reports.lost_commits import marked
 from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.vault.chunk_store import Vault
 
 NO_KEEPING = {"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"}
 
@@ -65,8 +66,11 @@ async def test_new_part_after_the_primary_removed_unprotected_wal() -> None:
         assert "begin a new part" in log["detail"]
         protecting = follow(env, remedy_in(checking.output, "log-new-part"), "protect")
         assert "has removed its WAL" in (await _event(protecting, "a new part of the log began"))["reason"]
-        await _until_snapshot(env, protecting)
         await env.primary.sql("INSERT INTO notes VALUES ('since')")
+        async with env.parts() as parts:
+            catalogue = await Vault(parts.stores, parts.keyring, parts.clock).catalogue()
+        assert 1 in {snapshot.part for snapshot in catalogue.summaries}, "a save returned before it could be recovered"
+        await _until_snapshot(env, protecting)
 
         # One store is too few to read the earlier part.
         for name in ("S2", "S3"):

@@ -167,6 +167,7 @@ def _deployment(
         named=named if named.joining or parts.membership.is_joint else None,
         all_stores=parts.all_stores,
         snapshot_command=snapshot,
+        waits_forever=found.system.max_wait is None and lag is None,
         feed=feed,
         gate=partial(parts.registry.gate, takes_over=True),
         may_idle=parts.registry.leader_may_idle,

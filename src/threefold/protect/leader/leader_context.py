@@ -40,6 +40,7 @@ class LeaderContext:
     named: ConfiguredStores | None = None  # the stores in the settings, if one of them is to be replaced
     all_stores: Mapping[str, ObjectStore] = field(default_factory=dict)  # also a joining and a leaving store
     snapshot_command: tuple[str, ...] = ()  # takes a snapshot when a new part of the log needs one
+    waits_forever: bool = False  # no commit may return unprotected, so commits wait for that snapshot
     # Whether the switch of this number seems to be the newest. Cheaper than a read of the active site, but no proof.
     seems_newest: Callable[[int], Awaitable[bool]] | None = None
     feed: LeaderFeed = field(default_factory=LeaderFeed)

@@ -411,7 +411,8 @@ class _NewParts:
         leadership = leader.epoch.leadership
         await self._snapshot.ensure(part_of(leader.epoch.line), leadership.part_start)
         leader.beacon.snapshot = self._snapshot
-        if leadership.earlier and leadership.earlier[-1].successor:
+        is_upgraded = bool(leadership.earlier and leadership.earlier[-1].successor)
+        if is_upgraded or self._deps.waits_forever:
             leader.epoch.stream.withholds = lambda: self._snapshot.pending
             self._snapshot.on_taken = leader.epoch.stream.send_status
         if leadership.new_part is not None:

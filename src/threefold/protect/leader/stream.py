@@ -10,7 +10,8 @@ Protocol"):
   the last ``max_lag`` of them can be lost.
 - *apply* is never reported, because nothing is applied here.
 
-Nothing is reported for an upgraded cluster until it has its first snapshot, so its commits wait for that.
+A new part of the log cannot be recovered before its first snapshot. Until then, nothing is reported for an upgraded
+cluster, or if the wait has no limit.
 
 One setting ([failover] without_quorum = "spool") makes an exception, which is declared in the stores first: while fewer
 than two stores answer, *flush* is the end of the WAL in the spool on this server's disk (spool_manager.py).
