@@ -23,6 +23,8 @@ from threefold.settings.sections.sections import Settings
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.quorum.membership import StoreReplacedError
 
+_REOPEN_PAUSE_S = 30.0
+
 
 class DeferralStores:
     """Implements connectivity.intake.Intake. The application opens it at its start and closes it at its end."""
@@ -52,6 +54,9 @@ class DeferralStores:
             await until_newer_keys(parts.settings, parts.keyring, parts.clock)
             await self._close()
             await self._open()
+            while self.parts is None:
+                await parts.clock.sleep(_REOPEN_PAUSE_S)
+                await self._open()
 
     async def close(self) -> None:
         await cancel_and_wait(*self._following)

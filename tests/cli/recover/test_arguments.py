@@ -39,7 +39,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         return None
 
     monkeypatch.setattr(command, "find_damage", no_damage)
-    settings = SimpleNamespace(files=(), source=None, system=SimpleNamespace(as_of=None))
+    settings = SimpleNamespace(files=(), source=None, system=SimpleNamespace(as_of=None, accept=()))
     monkeypatch.setattr(KeyOptions, "settings", settings)
     monkeypatch.setattr(KeyOptions, "open", parts)
     monkeypatch.setattr(recovery_steps, "recover_now", recover)
