@@ -173,7 +173,6 @@ def _be_alerted(company: Company, crm: Ledger) -> None:
     page.type(company.server)
     page.wait_for_text(company.received)
     company.file = fetched_file(company.server, page.type(company.server))
-    page.type(company.server)
     company.server.wait_until_protected()
     with company.switched_off(company.rented["two"]):
         crm.order()
