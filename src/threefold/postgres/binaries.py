@@ -19,7 +19,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -74,26 +74,38 @@ class ServerAccount:
     uid: int
     gid: int
 
-    def popen(self) -> dict[str, Any]:
+    def popen(self, before_exec: Callable[[], None] | None = None) -> dict[str, Any]:
         """Return the arguments for `subprocess` that run a child process as this user, with the user's groups.
 
         They are empty if the child has the same rights as this process. The groups matter: Debian's TLS keys are
-        readable for a group that postgres is in.
+        readable for a group that postgres is in. ``before_exec`` runs in the child, and makes only system calls.
         """
-        if os.geteuid() != 0:
-            return _without_capabilities()
-        return {"user": self.uid, "group": self.gid, "extra_groups": os.getgrouplist(self.name, self.gid)}
+        arguments: dict[str, Any] = {}
+        if os.geteuid() == 0:
+            arguments = {"user": self.uid, "group": self.gid, "extra_groups": os.getgrouplist(self.name, self.gid)}
+        else:
+            before_exec = _without_capabilities(before_exec)
+        if before_exec is not None:
+            arguments["preexec_fn"] = before_exec
+        return arguments
 
 
-def _without_capabilities() -> dict[str, Any]:
-    """Return the arguments for `subprocess` that keep the capabilities of a service from its child."""
+def _without_capabilities(before_exec: Callable[[], None] | None) -> Callable[[], None] | None:
+    """Extend ``before_exec`` so that it keeps the capabilities of a service from its child, if it has any."""
     status = Path("/proc/self/status")
     if not (status.exists() and re.search(rb"CapAmb:\s0*[1-9a-f]", status.read_bytes())):
-        return {}
+        return before_exec
     import ctypes  # noqa: PLC0415 - it costs memory, and most processes do not need it
 
     clear_ambient = map(ctypes.c_ulong, (47, 4, 0, 0, 0))  # PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL
-    return {"preexec_fn": partial(ctypes.CDLL(None).prctl, *clear_ambient)}
+    clear = partial(ctypes.CDLL(None).prctl, *clear_ambient)
+
+    def in_child() -> None:
+        if before_exec is not None:
+            before_exec()
+        clear()
+
+    return in_child
 
 
 def account(setting: str | None = None) -> ServerAccount:

@@ -114,9 +114,11 @@ async def test_the_start_waits_for_small_sets_and_for_no_list_of_a_large_one(
 ) -> None:
     if has_manifest:
         await compact(recovery.docs.stores)
-    events, open_catalogue = list[object](), set_restore.open_catalogue
+    events, open_with_single_copies = list[object](), set_restore.open_with_single_copies
     monkeypatch.setattr(
-        set_restore, "open_catalogue", lambda stores: events.append(stores.name) or open_catalogue(stores)
+        set_restore,
+        "open_with_single_copies",
+        lambda stores: events.append(stores.name) or open_with_single_copies(stores),
     )
 
     def at_start() -> None:

@@ -214,9 +214,8 @@ class Server:
                 cwd="/",
                 env=self._environment(),
                 start_new_session=True,
-                preexec_fn=self.before_exec,  # noqa: PLW1509 - it makes only system calls
                 umask=0o077,
-                **self.account.popen(),
+                **self.account.popen(self.before_exec),
             )
         if wait:
             await self._until(lambda: self.status() in {"ready", "standby"}, timeout, "started")
@@ -242,8 +241,7 @@ class Server:
                 errors="replace",
                 check=False,
                 cwd="/",
-                preexec_fn=self.before_exec,
-                **self.account.popen(),
+                **self.account.popen(self.before_exec),
             )
 
         result = await asyncio.to_thread(ask)

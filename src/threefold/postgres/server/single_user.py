@@ -75,6 +75,5 @@ class SingleUser:
             capture_output=True,
             check=False,
             cwd="/",
-            preexec_fn=self.before_exec,
-            **self.account.popen(),
+            **self.account.popen(self.before_exec),
         )
